@@ -97,7 +97,7 @@ pub(crate) fn command(name: &str) -> Result<process::Command, CommandError> {
     let program = program_name(name);
     let path = find_program(&program).ok_or_else(|| {
         CommandError::new(format!("the add-on {program} is not installed"))
-            .cause("it is neither beside the icefield binary nor in PATH")
+            .cause("not found next to the icefield binary or in PATH")
             .hint(format!("in a checkout of Icefield, run: cargo install --locked --path addons/{name}"))
     })?;
     let mut command = process::Command::new(path);

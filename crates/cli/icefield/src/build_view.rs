@@ -88,7 +88,7 @@ pub(crate) fn end_line(target: &Target, event: &Event<'_>) -> Option<String> {
     match event {
         Event::Built(took) => Some(format!("{} built {title} in {:.1} s", style("✓").green(), took.as_secs_f64())),
         Event::Warning(warning) => Some(format!("{} {title}: {warning}", style("warning:").yellow())),
-        Event::Failed(_) => Some(format!("{} {title} could not be built", style("✗").red())),
+        Event::Failed(_) => Some(format!("{} failed to build {title}", style("✗").red())),
         Event::Cached | Event::Evaluated | Event::Started | Event::Output(_) => None,
     }
 }

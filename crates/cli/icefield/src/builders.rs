@@ -26,8 +26,8 @@ impl BuildersArgs {
         })?;
         let found = machines(&status.nodes, spec.as_ref(), (label, value), directory);
         if found.is_empty() {
-            return Err(CommandError::new(format!("no node that is ready has the label {label}={value}"))
-                .hint("`icefield node list --json` shows the labels of all; without --builders it is built here"));
+            return Err(CommandError::new(format!("no ready node has the label {label}={value}"))
+                .hint("list node labels with `icefield node list --json`, or omit --builders to build locally"));
         }
         Ok(found)
     }
@@ -50,7 +50,7 @@ fn machines(nodes: &[NodeStatus], spec: Option<&Spec>, (label, value): (&str, &s
 
 fn label(text: &str) -> Result<(String, String), String> {
     let found = text.split_once('=').filter(|(label, _)| !label.is_empty());
-    let (label, value) = found.ok_or("write a label with its value, like role=builder")?;
+    let (label, value) = found.ok_or("expected LABEL=VALUE, such as role=builder")?;
     Ok((label.to_owned(), value.to_owned()))
 }
 

@@ -340,22 +340,23 @@ impl BuildOptions {
 pub(crate) fn hint_for(failure: &NixError) -> Option<&'static str> {
     if failure.needs_daemon() {
         Some(
-            "a build during the evaluation (import from derivation) needs Nix's daemon, or --impure for files that you trust",
+            "import from derivation requires the Nix daemon, or --impure for files that you trust",
         )
     } else if failure.is_forbidden() {
-        Some("--impure lets Nix read what else you can read; use it for files that you trust")
+        Some("--impure lets Nix read anything that you can read; use it only for files that you trust")
     } else if matches!(failure, NixError::OutOfMemory { .. }) {
         Some("--impure lifts the limit; use it for files that you trust")
     } else if failure.lacks_source() {
         Some(
-            "a flake has only the files that `git add` was run for; a module, those in the declaration's directory that git does not ignore",
+            "a flake only sees files tracked by git (`git add`); a module only sees files in the config directory that git does \
+             not ignore",
         )
     } else if failure.lacks_hardware() {
         Some(
             "give the base its hardware-configuration.nix, or image = \"qcow2\" if its nodes boot an image, or unmanaged = True",
         )
     } else if failure.is_sandbox_error() {
-        Some("--impure builds without a sandbox, if Nix is set up so; use it for files that you trust")
+        Some("--impure builds without a sandbox, if Nix allows it; use it only for files that you trust")
     } else {
         None
     }
@@ -370,11 +371,11 @@ fn reject_private_directory(directory: &Path) -> Result<(), CommandError> {
     match own.find(|own| own.starts_with(&directory)) {
         None => Ok(()),
         Some(own) => Err(CommandError::new(format!(
-            "the file's Nix expressions may read all of {}, and {} is in it",
+            "the file's Nix expressions may read all of {}, which contains {}",
             directory.display(),
             own.display()
         ))
-        .hint("move the file into a directory of its own; or trust it: --impure")),
+        .hint("move the file into its own directory, or pass --impure if you trust it")),
     }
 }
 

@@ -102,17 +102,17 @@ impl From<ClientError> for CommandError {
                 let mut refused = Self::new(body.message.clone());
                 refused.causes.clone_from(&body.details);
                 match body.code {
-                    ErrorCode::Unplaced => refused.hint("--allow-unplaced goes on without them"),
+                    ErrorCode::Unplaced => refused.hint("use --allow-unplaced to continue without them"),
                     ErrorCode::Unauthenticated => refused
                         .hint("log in with `icefield login URL` or `icefield login --sso`, or set ICEFIELD_TOKEN"),
                     ErrorCode::Forbidden => {
-                        refused.hint("ask an admin of the cluster for it, or for a token with that role")
+                        refused.hint("ask a cluster admin to do it, or for a token with the required role")
                     }
                     ErrorCode::PlanOutdated => {
-                        refused.hint("`icefield plan` shows what would happen now; `icefield cluster history` what was applied")
+                        refused.hint("run `icefield plan` for a new plan, or `icefield cluster history` to see what was applied")
                     }
                     ErrorCode::Unavailable => {
-                        refused.hint("try again in a moment; with --stale, commands that read need no leader")
+                        refused.hint("retry in a moment; with --stale, read-only commands work without a leader")
                     }
                     _ => refused,
                 }
@@ -121,7 +121,7 @@ impl From<ClientError> for CommandError {
                 Self::new(error.to_string()).cause(icefield_pki::explain(source).unwrap_or_default())
             }
             ClientError::Unreachable { source, .. } => Self::caused_by(error.to_string(), source)
-                .hint("is the cluster running? `icefield dev` starts one, --server names another"),
+                .hint("is the cluster running? Start one with `icefield dev`, or select another with --server"),
             ClientError::Serialize(_) => Self::new(error.to_string()),
             ClientError::InvalidResponse { .. } => {
                 Self::new(error.to_string()).hint("is that the address of an Icefield server?")

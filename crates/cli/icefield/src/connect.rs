@@ -42,8 +42,8 @@ pub fn find(cluster: &ClusterArgs) -> Result<Option<Client>, CommandError> {
 /// Returns the client that [`find`] returns, or an error if there is none.
 pub fn require(cluster: &ClusterArgs) -> Result<Client, CommandError> {
     find(cluster)?.ok_or_else(|| {
-        CommandError::new("no cluster is running here, and you are logged in to none")
-            .hint("`icefield dev FILE` starts one here; `icefield login URL` is for one elsewhere, or --server URL with ICEFIELD_TOKEN")
+        CommandError::new("no cluster is running locally, and you are not logged in to one")
+            .hint("start one with `icefield dev FILE`; for a remote cluster, use `icefield login URL`, or --server URL with ICEFIELD_TOKEN")
     })
 }
 
@@ -91,7 +91,7 @@ fn client_for(urls: &[String]) -> Result<Client, CommandError> {
     }
     match LoginFile::load()? {
         Some(login) if login.has(&urls) => Ok(login.client_of(urls)),
-        _ => Err(CommandError::new("there is no token for this cluster")
+        _ => Err(CommandError::new("no token for this cluster")
             .hint("log in (icefield login URL), or set ICEFIELD_TOKEN")),
     }
 }
@@ -109,7 +109,7 @@ pub(crate) fn anonymous(urls: Vec<String>, ca: Fingerprint) -> Client {
 /// Parses a user's token.
 pub(crate) fn read_token(text: &str) -> Result<UserToken, CommandError> {
     text.parse().map_err(|error: icefield_pki::InvalidToken| {
-        CommandError::new(error.to_string()).hint("`icefield auth token create NAME --role ROLE` makes one")
+        CommandError::new(error.to_string()).hint("create one with `icefield auth token create NAME --role ROLE`")
     })
 }
 
@@ -121,8 +121,8 @@ pub(crate) fn local_token(urls: &[String]) -> Result<Option<LocalToken>, Command
     match (own, variable("ICEFIELD_TOKEN")) {
         (Some(running), _) => Ok(running.token()),
         (None, Some(text)) => text.to_string_lossy().parse().map(Some).map_err(|_| {
-            CommandError::new("the token in ICEFIELD_TOKEN is not one of a cluster that speaks plain HTTP")
-                .hint("name the cluster's servers by https://; the token is not sent without TLS")
+            CommandError::new("the token in ICEFIELD_TOKEN is not for a plain HTTP cluster")
+                .hint("use https:// server URLs; the token is not sent without TLS")
         }),
         (None, None) => Ok(None),
     }
@@ -131,7 +131,7 @@ pub(crate) fn local_token(urls: &[String]) -> Result<Option<LocalToken>, Command
 /// Reads the token of a cluster that speaks plain HTTP from a file.
 pub(crate) fn read_local_token(path: &Path) -> Result<LocalToken, CommandError> {
     let failed = |error: &dyn std::error::Error| {
-        CommandError::caused_by(format!("cannot read a token in {}", path.display()), error)
+        CommandError::caused_by(format!("cannot read a token from {}", path.display()), error)
     };
     let text = std::fs::read_to_string(path).map_err(|error| failed(&error))?;
     text.parse().map_err(|error: icefield_pki::InvalidToken| failed(&error))
@@ -145,11 +145,11 @@ pub(crate) fn server_urls(urls: &[String]) -> Result<Vec<String>, CommandError> 
     if let Some(url) = plain.iter().find(|url| !is_local_url(url)) {
         let secure = url.replacen("http://", "https://", 1);
         return Err(CommandError::new(format!("{url} is plain HTTP, which is only for clusters on this machine"))
-            .hint(format!("write {secure}")));
+            .hint(format!("use {secure}")));
     }
     if !plain.is_empty() && plain.len() < urls.len() {
-        return Err(CommandError::new("some of the servers are named with https:// and some with http://")
-            .hint("a cluster has one or the other"));
+        return Err(CommandError::new("the server URLs mix https:// and http://")
+            .hint("use the same scheme for all servers"));
     }
     Ok(urls)
 }
@@ -159,8 +159,8 @@ pub(crate) fn checked(url: &str) -> Result<String, CommandError> {
     let host = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
     match host.filter(|host| !host.is_empty() && !host.contains(char::is_whitespace)) {
         Some(_) => Ok(url.trim_end_matches('/').to_owned()),
-        None => Err(CommandError::new(format!("{url:?} is not the URL of a server"))
-            .hint("write it like https://10.0.0.1:7700")),
+        None => Err(CommandError::new(format!("invalid server URL {url:?}"))
+            .hint("expected a URL such as https://10.0.0.1:7700")),
     }
 }
 
@@ -169,7 +169,7 @@ pub fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
     // An agent measures its node every ten seconds, which is just when an unused thread would end by default.
     let keep_alive = std::time::Duration::from_secs(15);
     let runtime = tokio::runtime::Builder::new_current_thread().thread_keep_alive(keep_alive).enable_all().build();
-    runtime.map_err(|error| CommandError::caused_by("cannot start", &error))
+    runtime.map_err(|error| CommandError::caused_by("cannot start the async runtime", &error))
 }
 
 /// Returns the file with the CAs that this machine trusts for public servers. Nix looks for it in the same places.
@@ -182,7 +182,7 @@ pub fn ca_bundle_path() -> PathBuf {
 pub(crate) fn public_http(options: HttpOptions) -> Result<Http, CommandError> {
     let path = ca_bundle_path();
     let failed = |error: &dyn std::error::Error| {
-        CommandError::caused_by(format!("{} has no authorities to trust", path.display()), error)
+        CommandError::caused_by(format!("cannot load CA certificates from {}", path.display()), error)
     };
     let text = std::fs::read_to_string(&path).map_err(|error| failed(&error))?;
     let config = icefield_cache::public_config(&text).map_err(|error| failed(&error))?;

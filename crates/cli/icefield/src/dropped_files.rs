@@ -26,7 +26,7 @@ fn try_evaluate(
     let is_plain = |name: &String| !name.is_empty() && !name.starts_with('.') && !name.contains(['/', '\0']);
     if files.len() > MAX_FILES || !files.keys().all(is_plain) || !files.contains_key(&root) {
         return Err(CommandError::new(format!(
-            "give one file, or icefield.star and at most {MAX_FILES} files of the same directory"
+            "upload one file, or icefield.star and at most {MAX_FILES} files from the same directory"
         )));
     }
     let no_fleet = || CommandError::new("no machines are declared yet");

@@ -32,13 +32,13 @@ impl Imported {
     pub(crate) fn text(&self) -> Result<String, String> {
         let mut out = String::from(HEAD);
         for name in &self.skipped {
-            let _ = writeln!(out, "# {name:?} is left out, because it could not be evaluated.");
+            let _ = writeln!(out, "# {name:?} is skipped, because it could not be evaluated.");
         }
         let _ = write!(out, "\ncluster({})\n", quoted(self.cluster.as_str()));
         let mut taken: BTreeMap<Name, &str> = BTreeMap::new();
         for (configured, configuration) in &self.configurations {
             let node = name_of(configured.strip_prefix("colmena.").unwrap_or(configured));
-            let node = node.ok_or_else(|| format!("{configured:?} has nothing that could name a node"))?;
+            let node = node.ok_or_else(|| format!("cannot derive a node name from {configured:?}"))?;
             if let Some(other) = taken.insert(node.clone(), configured) {
                 return Err(format!("{other:?} and {configured:?} would both be the node {node}"));
             }
@@ -64,7 +64,7 @@ impl Imported {
             out.extend(configuration.deployment.iter().map(|deployment| notes(&name, addresses, deployment)));
             if let [_, _, ..] = addresses {
                 let all = configuration.addresses.join(", ");
-                let _ = writeln!(out, "# It has several addresses, so name the one that others reach it by: {all}");
+                let _ = writeln!(out, "# It has several addresses; set the one that other nodes reach it at: {all}");
             }
         }
         Ok(out)

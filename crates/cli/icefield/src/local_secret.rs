@@ -33,7 +33,7 @@ pub fn local_secret_bytes(name: &Name) -> Result<Option<Vec<u8>>, CommandError> 
     let read = std::fs::File::open(path)
         .and_then(|file| std::io::copy(&mut std::io::Read::take(file, MAX_SIZE + 1), &mut bytes));
     match read.map_err(|error| CommandError::caused_by(format!("cannot read {path}"), &error))? {
-        size if size > MAX_SIZE => Err(CommandError::new(format!("{path} is larger than a secret can be"))),
+        size if size > MAX_SIZE => Err(CommandError::new(format!("{path} exceeds the size limit for secrets"))),
         _ => Ok(Some(bytes)),
     }
 }

@@ -58,7 +58,7 @@ impl LoginFile {
             Err(error) => return Err(CommandError::caused_by(format!("cannot read {}", path.display()), &error)),
         };
         serde_json::from_slice(&text).map(Some).map_err(|error| {
-            CommandError::caused_by(format!("{} is damaged", path.display()), &error)
+            CommandError::caused_by(format!("{} is corrupt", path.display()), &error)
                 .hint("remove it and log in again: icefield login URL")
         })
     }

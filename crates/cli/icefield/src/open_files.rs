@@ -7,7 +7,7 @@ pub fn raise_file_limit() {
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;
     if let Err(error) = setrlimit(Resource::Nofile, files) {
-        tracing::warn!(%error, "open files may run out when there are many clients");
+        tracing::warn!(%error, "cannot raise the open file limit; many clients may exhaust it");
     }
 }
 

@@ -26,7 +26,7 @@ impl Outage {
     /// Waits like [`Self::pause`], and tells people on standard error.
     pub(crate) async fn pause_and_warn(&mut self) {
         if self.pause().await {
-            output::print_to_stderr("no server answers; waiting for one …\n");
+            output::print_to_stderr("no server is reachable; retrying …\n");
         }
     }
 

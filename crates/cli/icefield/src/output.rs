@@ -65,5 +65,5 @@ fn write(bytes: &[u8]) -> Result<(), CommandError> {
 }
 
 fn unwritable(error: serde_json::Error) -> CommandError {
-    CommandError::caused_by("the answer cannot be written as JSON", &error)
+    CommandError::caused_by("cannot serialize the response as JSON", &error)
 }

@@ -27,10 +27,10 @@ impl OutputDirectory {
                 let mut entries = fs::read_dir(directory).map_err(|error| cannot("read", directory, &error))?;
                 if entries.next().is_some() {
                     return Err(CommandError::new(format!(
-                        "{} holds files that are not Icefield's",
+                        "{} contains files that Icefield did not generate",
                         directory.display()
                     ))
-                    .hint("name a new or an empty directory"));
+                    .hint("choose a new or empty directory"));
                 }
                 // The list marks the directory as Icefield's, even if this run is interrupted.
                 let list = directory.join(LIST);

@@ -36,8 +36,8 @@ pub(crate) fn existing_directory(path: &Path) -> Result<PathBuf, CommandError> {
     if fs::metadata(&found).map_err(failed)?.uid() == geteuid().as_raw() {
         return Ok(found);
     }
-    Err(CommandError::new(format!("{} belongs to another user, who could change what is done there", found.display()))
-        .hint("name a directory of your own"))
+    Err(CommandError::new(format!("{} belongs to another user, who could tamper with it", found.display()))
+        .hint("choose a directory that you own"))
 }
 
 /// Reads a file that only this user could have written.
@@ -50,7 +50,7 @@ pub(crate) fn read_private(path: &Path) -> io::Result<Vec<u8>> {
     let mut file = File::options().read(true).custom_flags(flags).open(path)?;
     let metadata = file.metadata()?;
     if !metadata.is_file() || metadata.uid() != geteuid().as_raw() || metadata.mode() & 0o002 != 0 {
-        return Err(io::Error::new(ErrorKind::PermissionDenied, "somebody else could have written it"));
+        return Err(io::Error::new(ErrorKind::PermissionDenied, "the file is writable by another user"));
     }
     let mut content = Vec::new();
     file.read_to_end(&mut content)?;

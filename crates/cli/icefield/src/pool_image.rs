@@ -66,11 +66,11 @@ pub(crate) fn find_pool<'a>(spec: &'a Spec, name: &Name) -> Result<&'a Pool, Com
             name.as_str().rsplit_once('-').and_then(|(pool, _)| spec.pools.get_key_value(pool))
         {
             return CommandError::new(format!(
-                "there is no pool {name}, and pool {pool} has only {pool}-1 to {pool}-{}",
+                "pool {name} not found, and pool {pool} has only {pool}-1 to {pool}-{}",
                 declared.count
             ));
         }
-        let error = CommandError::new(format!("there is no pool {name}"));
+        let error = CommandError::new(format!("pool {name} not found"));
         match icefield_spec::nearest(name.as_str(), spec.pools.keys().map(Name::as_str)) {
             Some(near) => error.hint(format!("did you mean {near}?")),
             None => error
@@ -90,7 +90,7 @@ impl ImageOptions {
     ) -> Result<PoolImage, CommandError> {
         let machine = &find_pool(spec, pool)?.machine;
         let base = machine.base.as_ref().and_then(|name| spec.bases.get_key_value(name)).ok_or_else(|| {
-            CommandError::new(format!("pool {pool} has no base to make an image of")).hint(
+            CommandError::new(format!("pool {pool} has no base to build an image from")).hint(
                 "give it base = \"std\", and declare base(\"std\") for NixOS or base(\"std\", root = \"debian.tar\")",
             )
         })?;
@@ -99,7 +99,7 @@ impl ImageOptions {
         let view = BuildView::new(self.build.logs);
         match &base.1.root {
             Some(_) if self.build.evaluate_only => {
-                Err(CommandError::new("--dry-run is for NixOS images, and this base has a root"))
+                Err(CommandError::new("--dry-run is for NixOS images, and this base uses a root file system"))
             }
             Some(_) if machine.system != Machine::DEFAULT_SYSTEM => Err(CommandError::new(format!(
                 "pool {pool} is for {}, and images of a root file system are only for {}",
@@ -147,7 +147,7 @@ impl ImageOptions {
 
     fn of_root(&self, name: &str, image: RootImage<'_>, view: &BuildView) -> Result<PoolImage, CommandError> {
         let failed =
-            |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot make the image {name}"), error);
+            |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot build image {name}"), error);
         let derivation = image
             .derivation()
             .map_err(|error| failed(&error).hint("docs/machines.md shows how to make a root file system"))?;
@@ -168,7 +168,7 @@ impl ImageOptions {
         // Two commands at once would build the same image twice, and delete each other's drafts.
         let lock = File::create(all.join(".lock"))?;
         if lock.try_lock().is_err() {
-            view.note("waiting for another command that builds an image …");
+            view.note("waiting for another image build to finish …");
             lock.lock()?;
         }
         let directory = all.join(path.as_str());
@@ -189,7 +189,7 @@ impl ImageOptions {
             let fetched =
                 cache.as_ref().map(|cache| runtime.block_on(cache.get_directory(&path, &trusted, &scratch, &draft)));
             origin =
-                match fetched.transpose().map_err(|error| failed(&error).hint("without --cache, it is built here"))? {
+                match fetched.transpose().map_err(|error| failed(&error).hint("omit --cache to build it locally"))? {
                     Some(true) => ImageOrigin::Fetched,
                     Some(false) | None => {
                         view.note(&format!("building image {name} …"));
@@ -212,7 +212,7 @@ impl ImageOptions {
         }
         if let Some((cache, key)) = cache.zip(key) {
             let stored = runtime.block_on(cache.put_directory(&path, &directory, &key));
-            stored.map_err(|error| CommandError::caused_by("the image is here, but not in the cache", &error))?;
+            stored.map_err(|error| CommandError::caused_by("the image was built, but could not be uploaded to the cache", &error))?;
         }
         Ok(PoolImage { name: path.to_string(), directory, origin })
     }

@@ -204,12 +204,12 @@ fn job_progress(job: &JobStatus) -> Result<String, String> {
         (Some(run), _) => Ok(match (&job.message, run.open().and_then(|attempt| attempt.node.as_ref())) {
             (Some(message), _) => format!("job {name}: {message}"),
             (None, Some(node)) => format!("job {name}: runs on {node}"),
-            (None, None) => format!("job {name}: is being placed"),
+            (None, None) => format!("job {name}: is being scheduled"),
         }),
         (None, Some(last)) if last.revision == job.revision && last.outcome == Some(RunOutcome::Failed) => {
             Err(format!("job {name}: {}", last.message))
         }
-        (None, _) => Ok(format!("job {name}: has not begun")),
+        (None, _) => Ok(format!("job {name}: has not started")),
     }
 }
 

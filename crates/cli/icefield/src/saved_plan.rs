@@ -43,7 +43,7 @@ impl SavedPlan {
     /// Writes the plan to a file.
     pub(crate) fn write(&self, path: &Path) -> Result<(), CommandError> {
         let failed = |error: &dyn std::error::Error| {
-            CommandError::caused_by(format!("the plan cannot be written to {}", path.display()), error)
+            CommandError::caused_by(format!("cannot write the plan to {}", path.display()), error)
         };
         let text = serde_json::to_string_pretty(self).map_err(|error| failed(&error))?;
         fs::write(path, text + "\n").map_err(|error| failed(&error))
@@ -63,16 +63,16 @@ impl SavedPlan {
             return Ok(None);
         }
         let plan: Self = serde_json::from_str(&text).map_err(|error| {
-            CommandError::caused_by(format!("{} is not a plan that can be read", path.display()), &error)
+            CommandError::caused_by(format!("{} is not a valid plan file", path.display()), &error)
                 .hint("`icefield plan FILE --out PLAN` writes one")
         })?;
         if plan.icefield_plan != FORMAT_VERSION {
             let form = plan.icefield_plan;
             return Err(CommandError::new(format!(
-                "{} is a plan of form {form}, written by another icefield",
+                "{} has plan format {form}, from another version of icefield",
                 path.display()
             ))
-            .hint("plan again with this one"));
+            .hint("run `icefield plan` again with this version"));
         }
         Ok(Some(plan))
     }

@@ -43,7 +43,7 @@ impl Selection {
                 .hint("apply your team's own stack: `icefield apply -s TEAM FILE`"));
         }
         let in_force = runtime.block_on(client.spec())?.ok_or_else(|| {
-            CommandError::new("nothing is in force yet, so there is nothing to leave as it is").hint("leave out --only")
+            CommandError::new("--only needs an applied spec, and the cluster has none").hint("omit --only")
         })?;
         for name in names {
             check_known(name, &in_force, &file)?;
@@ -65,7 +65,7 @@ impl Selection {
     pub(crate) fn explain(&self) {
         if !self.untouched.is_empty() {
             output::print_to_stderr(&format!(
-                "Left as it is, though the file differs: {}\n",
+                "Changed in the file, but skipped by --only: {}\n",
                 self.untouched.join(", ")
             ));
         }
@@ -79,7 +79,7 @@ impl Selection {
         if plan.basis.and_then(|basis| basis.spec).is_none_or(|spec| spec == self.base) {
             return Ok(());
         }
-        Err(CommandError::new("another spec was put in force meanwhile; nothing was changed").hint("run it again"))
+        Err(CommandError::new("another spec was applied in the meantime; nothing was changed").hint("run it again"))
     }
 }
 

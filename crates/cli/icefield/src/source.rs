@@ -65,7 +65,7 @@ impl Source {
             && (!metadata.is_dir() || !path.exists())
         {
             let out = compose.with_file_name(ROOT_FILE);
-            return Err(CommandError::new(format!("{} is no declaration", compose.display())).hint(format!(
+            return Err(CommandError::new(format!("{} is not an Icefield config", compose.display())).hint(format!(
                 "icefield import {} --out {}",
                 compose.display(),
                 out.display()
@@ -73,7 +73,7 @@ impl Source {
         }
         if metadata.is_dir() && !path.exists() {
             return Err(CommandError::new(format!("{} is a directory without {ROOT_FILE}", given.display()))
-                .hint("name a file, or a directory that has one"));
+                .hint("pass a file, or a directory that contains one"));
         }
         let path = fs::canonicalize(&path).map_err(|error| missing(&path, &error))?;
         Ok(Self { path, variables: variables(&arguments.define)?, team: None, text: None })
@@ -142,7 +142,7 @@ impl Source {
     pub(crate) fn load(&self) -> Result<Evaluated, CommandError> {
         self.evaluate()?.map_err(|mistakes| {
             output::print_to_stderr(&format!("{}\n", mistakes.text.trim_end()));
-            let many = if mistakes.count == 1 { "one mistake" } else { "mistakes" };
+            let many = if mistakes.count == 1 { "one error" } else { "mistakes" };
             let number = if mistakes.count == 1 { String::new() } else { format!("{} ", mistakes.count) };
             CommandError::new(format!("{} has {number}{many}", self.path.display()))
         })
@@ -180,7 +180,7 @@ impl Source {
         }
         let files = vec![self.path.clone()];
         let text = String::from_utf8(bytes)
-            .map_err(|_| CommandError::new(format!("{} is not text (UTF-8)", self.path.display())))?;
+            .map_err(|_| CommandError::new(format!("{} is not valid UTF-8", self.path.display())))?;
         let problems = match serde_json::from_str::<Spec>(&text) {
             Err(error) => Problem::new("", error.to_string()).into(),
             // The servers check it together with the other declarations.
@@ -211,6 +211,6 @@ pub(crate) fn variables(texts: &[String]) -> Result<BTreeMap<String, String>, Co
 fn define(text: &str) -> Result<(String, String), CommandError> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
-        _ => Err(CommandError::new(format!("{text:?} is not NAME=VALUE")).hint("write it like -D replicas=8")),
+        _ => Err(CommandError::new(format!("{text:?} is not NAME=VALUE")).hint("for example: -D replicas=8")),
     }
 }

@@ -16,7 +16,7 @@ pub(crate) fn read_ssh_keys(files: &[PathBuf]) -> Result<BTreeSet<SshKey>, Comma
             .and_then(|lines| lines.iter().map(without_comment).collect::<Option<Vec<_>>>());
         keys.extend(found.ok_or_else(|| {
             CommandError::new(format!("{} has no public SSH key", file.display()))
-                .hint("name the file that ends in .pub")
+                .hint("pass the .pub file")
         })?);
     }
     Ok(keys)

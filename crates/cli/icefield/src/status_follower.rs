@@ -43,7 +43,7 @@ impl<'a> StatusFollower<'a> {
             Err(error) if error.is_transient() => {
                 let since = *self.unreachable_since.get_or_insert_with(Instant::now);
                 if since.elapsed() > RECONNECT_TIMEOUT {
-                    let message = format!("the cluster has not answered for {} s", RECONNECT_TIMEOUT.as_secs());
+                    let message = format!("the cluster has been unreachable for {} s", RECONNECT_TIMEOUT.as_secs());
                     return Err(CommandError::caused_by(message, &error));
                 }
                 tokio::time::sleep(RETRY_DELAY).await;

@@ -91,7 +91,7 @@ impl DesiredSpecArgs {
             let mut bases = name.is_none() && spec.bases.values().any(Base::needs_build);
             if bases && connect::is_dev_cluster(&connect::require(cluster)?) {
                 output::print_to_stderr(
-                    "Bases are left out: a development cluster does not change this machine's system.\n",
+                    "Bases are skipped: a dev cluster does not change this machine's system.\n",
                 );
                 bases = false;
             }
@@ -119,14 +119,14 @@ pub(crate) struct DesiredSpec {
 /// Fetches the applied spec, which a team's stack needs around it.
 pub async fn in_force(client: &Client) -> Result<Spec, CommandError> {
     client.spec().await?.ok_or_else(|| {
-        CommandError::new("no machines are declared yet; an operator applies a file with node() or pool() first")
+        CommandError::new("no machines are declared yet; an operator must first apply a file with node() or pool()")
     })
 }
 
 /// Returns the surroundings of the file of the stack `name`.
 pub(crate) fn team_context(name: &StackName, in_force: Spec) -> Result<TeamContext, CommandError> {
     let namespace =
-        name.namespace().map_err(|error| CommandError::caused_by(format!("{name} can have no namespace"), &error))?;
+        name.namespace().map_err(|error| CommandError::caused_by(format!("cannot derive a namespace for stack {name}"), &error))?;
     Ok(TeamContext { stack: name.clone(), namespace, in_force })
 }
 
@@ -140,8 +140,8 @@ async fn past_spec(
     let releases = client.call(GetReleases, [&stack.name], &()).await?.releases;
     let release = releases.into_iter().find(|release| release.entry.version == version).ok_or_else(|| {
         let name = &stack.name;
-        CommandError::new(format!("version {version} of {name} is not kept"))
-            .hint(format!("`icefield cluster history -s {name}` lists those that are"))
+        CommandError::new(format!("version {version} of {name} is not retained"))
+            .hint(format!("`icefield cluster history -s {name}` lists the available versions"))
     })?;
     stack.commit = release.commit;
     stack.variables = release.variables;

@@ -70,8 +70,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
     };
     let is_saved = saved.is_some();
     if is_saved && !(wanted.source.define.is_empty() && wanted.only.is_empty() && wanted.part.stack.is_none()) {
-        return Err(CommandError::new("a plan is applied as it is; -D, --only and --stack change nothing in it")
-            .hint("`icefield plan FILE … --out PLAN` makes another one"));
+        return Err(CommandError::new("-D, --only and --stack cannot be used with a saved plan")
+            .hint("create a new plan with `icefield plan FILE … --out PLAN`"));
     }
     let ((mut request, selection), report) = match saved.map(SavedPlan::into_request) {
         Some((request, report)) => ((request, None), Some(report)),
@@ -103,8 +103,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
             return unchanged(&client, scope, arguments).await;
         }
         if !report.unplaced.is_empty() && !arguments.allow_unplaced {
-            return Err(CommandError::new("some replicas fit nowhere; nothing was changed")
-                .hint("--allow-unplaced goes on without them"));
+            return Err(CommandError::new("some replicas are unschedulable; nothing was changed")
+                .hint("use --allow-unplaced to continue without them"));
         }
         let servers = client.servers();
         let question =
@@ -158,7 +158,7 @@ async fn wait_unless_detached(
     tokio::select! {
         followed = follow(client, revision, scope, limit, &mut live) => followed,
         _ = tokio::signal::ctrl_c() => {
-            output::line("the cluster goes on; `icefield rollout status` shows how far it is, `icefield rollout undo SERVICE` goes back")?;
+            output::line("the rollout continues; check it with `icefield rollout status`, or roll back with `icefield rollout undo SERVICE`")?;
             Ok(INTERRUPTED)
         }
     }
@@ -172,10 +172,10 @@ async fn unchanged(client: &Client, scope: Followed<'_>, arguments: &ApplyArgs) 
     scope.restrict(&mut status);
     match progress(&status, &revision, arguments.allow_unplaced) {
         Progress::Done { .. } => {
-            output::line("The cluster is as it declares.")?;
+            output::line("The cluster matches the file.")?;
             Ok(0)
         }
-        Progress::Failed(reasons) => Err(failed("not all is as it declares", reasons, None)),
+        Progress::Failed(reasons) => Err(failed("the cluster does not match the file", reasons, None)),
         _ if arguments.no_wait => Ok(0),
         _ => wait_unless_detached(client, &revision, scope, arguments).await,
     }
@@ -191,7 +191,7 @@ pub(crate) async fn existing_failure(
     scope.restrict(&mut status);
     let progress = status.revision.map(|revision| progress(&status, &revision, scope.allow_unplaced));
     Ok(match progress {
-        Some(Progress::Failed(reasons)) => Some(failed("not all is as it declares", reasons, None)),
+        Some(Progress::Failed(reasons)) => Some(failed("the cluster does not match the file", reasons, None)),
         _ => None,
     })
 }
@@ -200,18 +200,18 @@ pub(crate) async fn existing_failure(
 fn failed(message: &str, reasons: Vec<String>, on: Option<Platform>) -> CommandError {
     let first = reasons.first().and_then(|reason| reason.split_once(':')).map_or("", |(first, _)| first);
     let hint = match first.split_once(' ') {
-        _ if on == Some(Platform::Nomad) => "`nomad job status` shows more; applying the file tries it again".into(),
+        _ if on == Some(Platform::Nomad) => "see `nomad job status` for details; apply the file again to retry".into(),
         _ if on.is_some() => {
-            format!("`icefield rollout retry {} --on kubernetes` tries it again", first.trim_start_matches("job "))
+            format!("retry with `icefield rollout retry {} --on kubernetes`", first.trim_start_matches("job "))
         }
         Some(("base", base)) => format!(
-            "`icefield node history NODE` shows what became of a system on a node; `icefield rollout retry base/{base}` tries it again"
+            "see `icefield node history NODE` for each node's result; retry with `icefield rollout retry base/{base}`"
         ),
         Some(("job", job)) => {
-            format!("`icefield logs {job}/N` shows what an attempt wrote; `icefield job run {job}` runs it again")
+            format!("see `icefield logs {job}/N` for an attempt's output; rerun with `icefield job run {job}`")
         }
         _ => format!(
-            "`icefield logs {first}/N` shows what a replica wrote; `icefield rollout retry {first}` tries it again"
+            "see `icefield logs {first}/N` for a replica's output; retry with `icefield rollout retry {first}`"
         ),
     };
     shortened(reasons).into_iter().fold(CommandError::new(message).code(FAILED), CommandError::cause).hint(hint)
@@ -227,7 +227,7 @@ pub(crate) const INTERRUPTED: u8 = 130;
 /// Asks a person whether to go on; an error if standard input is not a terminal.
 pub(crate) fn confirmed(question: &str) -> Result<bool, CommandError> {
     if !std::io::stdin().is_terminal() {
-        return Err(CommandError::new("cannot ask without a terminal").hint("--yes goes on without asking"));
+        return Err(CommandError::new("cannot prompt for confirmation without a terminal").hint("use --yes to skip the prompt"));
     }
     output::print(&format!("{question} [y/N] "))?;
     std::io::stdout().flush()?;
@@ -257,7 +257,7 @@ pub(crate) async fn follow(
 }
 
 /// The goal of an apply, in words.
-pub(crate) const AS_DECLARED: &str = "all is as declared";
+pub(crate) const AS_DECLARED: &str = "rollout complete";
 
 /// The progress of a cluster, with the table that is shown if that is its end.
 pub struct ProgressView {
@@ -284,11 +284,11 @@ pub(crate) async fn follow_progress(
         if left.is_zero() {
             return Err(shortened(lines).into_iter().fold(
                 CommandError::new(format!(
-                    "not all is healthy after {:.1} s; the cluster goes on trying",
+                    "timed out after {:.1} s waiting for healthy replicas; the rollout continues",
                     limit.as_secs_f64()
                 ))
                 .code(UNFINISHED)
-                .hint(format!("`icefield rollout status{option}` shows how far it is")),
+                .hint(format!("check progress with `icefield rollout status{option}`")),
                 CommandError::cause,
             ));
         }
@@ -298,7 +298,7 @@ pub(crate) async fn follow_progress(
                 live.show(&table)?;
                 let took = start.elapsed().as_secs_f64();
                 let but =
-                    if unplaceable > 0 { format!(", but {unplaceable} replicas fit nowhere") } else { String::new() };
+                    if unplaceable > 0 { format!(", but {unplaceable} replicas are unschedulable") } else { String::new() };
                 live.note(&format!("{} {goal}{but}, after {took:.1} s", style("✓").green()))?;
                 return Ok(0);
             }
@@ -308,13 +308,13 @@ pub(crate) async fn follow_progress(
             }
             Progress::NeedsApproval(asking) => {
                 live.show(&table)?;
-                let error = CommandError::new("it waits for a person's decision").code(UNFINISHED);
+                let error = CommandError::new("the rollout is waiting for manual approval").code(UNFINISHED);
                 return Err(shortened(asking).into_iter().fold(error, CommandError::cause));
             }
             Progress::Superseded => {
                 let command = if on.is_some() { "status" } else { "cluster history" };
-                let error = CommandError::new("another spec was put in force meanwhile");
-                return Err(error.hint(format!("`icefield {command}{option}` shows which")));
+                let error = CommandError::new("superseded: another spec was applied in the meantime");
+                return Err(error.hint(format!("see `icefield {command}{option}`")));
             }
             Progress::Waiting(waiting) => {
                 let marked = |line: String| format!("{} {line}\n", style("…").yellow());

@@ -82,9 +82,9 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &BuildArgs) -> Result<u8, Co
     }
     let done = style("✓").green();
     output::line(&match built.len() {
-        0 => "nothing is to be built".to_owned(),
+        0 => "nothing to build".to_owned(),
         _ if arguments.dry_run => format!("{done} {evaluated} evaluated"),
-        _ => format!("{done} {evaluated} built, {known} as before"),
+        _ => format!("{done} {evaluated} built, {known} cached"),
     })?;
     Ok(0)
 }

@@ -60,9 +60,9 @@ type Monitoring = fn(&Spec) -> Vec<NamedText>;
 
 /// The formats for monitoring, each with its name and its summary.
 const MONITORING: [(&str, &str, Monitoring); 3] = [
-    ("prometheus", "Recording and alerting rules for each objective", prometheus_rules),
-    ("openslo", "Each objective in OpenSLO v1", openslo),
-    ("grafana", "Dashboards for the cluster, its services and its objectives", grafana_dashboards),
+    ("prometheus", "Prometheus recording and alerting rules for each SLO", prometheus_rules),
+    ("openslo", "Each SLO in OpenSLO v1", openslo),
+    ("grafana", "Grafana dashboards for the cluster, its services and its SLOs", grafana_dashboards),
 ];
 
 /// Returns the files that the declarations beside a spec give.
@@ -72,13 +72,13 @@ type MachineFiles = fn(&Spec, &Infrastructure) -> Vec<NamedText>;
 const MACHINES: [(&str, &str, MachineFiles, &str); 2] = [
     (
         "terraform",
-        "The machines and other resources of clouds, for OpenTofu or Terraform",
+        "Cloud machines and resources, for OpenTofu or Terraform",
         |spec, all| if all.uses_terraform() { Layout::new(spec, all).files() } else { Vec::new() },
         "terraform() and no pool in a cloud",
     ),
     (
         "wsl",
-        "A script and the settings of WSL 2 for each Windows machine",
+        "A setup script and WSL 2 settings for each Windows machine",
         |spec, all| all.wsl_files(spec, &[AGENT_PORT, AGENT_PORT + 1]),
         "machine = wsl()",
     ),
@@ -86,8 +86,8 @@ const MACHINES: [(&str, &str, MachineFiles, &str); 2] = [
 
 /// The other orchestrators, each with its summary.
 const PLATFORMS: [(Platform, &str); 2] = [
-    (Platform::Kubernetes, "Objects of Kubernetes, with --istio also of Istio, and a kustomization.yaml"),
-    (Platform::Nomad, "A job of Nomad for each service and job"),
+    (Platform::Kubernetes, "Kubernetes manifests and a kustomization.yaml; with --istio, also Istio resources"),
+    (Platform::Nomad, "A Nomad job for each service and job"),
 ];
 
 const ENVOY: &str = "envoy";
@@ -104,7 +104,7 @@ enum CompileFormat {
 fn formats() -> impl TypedValueParser<Value = CompileFormat> {
     let nodes = Target::ALL.map(|target| PossibleValue::new(target.name()).help(target.summary()));
     let monitoring = MONITORING.map(|(name, summary, _)| PossibleValue::new(name).help(summary));
-    let envoy = PossibleValue::new(ENVOY).help("A configuration of Envoy for each gateway");
+    let envoy = PossibleValue::new(ENVOY).help("An Envoy configuration for each gateway");
     let machines = MACHINES.map(|(name, summary, ..)| PossibleValue::new(name).help(summary));
     let platforms = PLATFORMS.map(|(platform, summary)| PossibleValue::new(platform.name()).help(summary));
     let all = nodes.into_iter().chain(platforms).chain(machines).chain([envoy]).chain(monitoring);
@@ -170,8 +170,8 @@ fn write_nodes(
 ) -> Result<(), CommandError> {
     let (spec, left_out) = without_proxies(&spec);
     for name in left_out {
-        let effect = if name.as_str() == Mesh::NAME { "; calls are neither encrypted nor checked" } else { "" };
-        warn(&format!("{name} is left out, because only agents run Icefield's proxy{effect}"));
+        let effect = if name.as_str() == Mesh::NAME { "; calls are neither encrypted nor authorized" } else { "" };
+        warn(&format!("{name} is skipped, because only agents run Icefield's proxy{effect}"));
     }
     let (placement, plans) = plans(&spec, arguments.allow_unplaced)?;
     let inexpressible = |error: icefield_emit::EmitError| CommandError::new(error.to_string());
@@ -213,7 +213,7 @@ fn write_nodes(
             })
             .collect();
         let joined = workers.into_iter().map(|worker| {
-            worker.join().unwrap_or_else(|_| Err(CommandError::new("a part of the compilation broke off")))
+            worker.join().unwrap_or_else(|_| Err(CommandError::new("a compile thread panicked")))
         });
         joined.collect::<Result<Vec<_>, _>>()
     })?;
@@ -268,7 +268,7 @@ fn warn_about_gaps(spec: &Spec) {
     }
     if let Some((name, _)) = spec.units().find(|(_, unit)| matches!(unit.run, Run::Exec { .. })) {
         warn(&format!(
-            "exec() services such as {name} need their programs and files from the base; nix() brings its own"
+            "exec() services such as {name} need the base to provide their executables and files; nix() services include them"
         ));
     }
 }
@@ -323,11 +323,11 @@ fn place(spec: &ResolvedSpec, allow_unplaced: bool) -> Result<Placement, Command
 }
 
 fn refusal(unplaced: &[Unplaced]) -> CommandError {
-    let error = CommandError::new(format!("{} replicas fit nowhere; nothing was written", unplaced.len()));
+    let error = CommandError::new(format!("{} replicas are unschedulable; nothing was written", unplaced.len()));
     let error = unplaced.iter().take(3).fold(error, |error, unplaced| {
         let reasons: Vec<String> =
             unplaced.reasons.iter().map(|reason| format!("{}: {}", reason.rule, reason.fix)).collect();
         error.cause(format!("{}: {}", unplaced.replica, reasons.join("; ")))
     });
-    error.hint("`icefield plan` shows all of it; --allow-unplaced writes the rest")
+    error.hint("see `icefield plan` for details, or use --allow-unplaced to write the rest")
 }

@@ -38,7 +38,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &DashboardArgs) -> Result<u8
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, arguments.port)).await;
         let listener = listener
             .map_err(|error| CommandError::caused_by(format!("cannot listen on port {}", arguments.port), &error))?;
-        let token = LocalToken::generate().map_err(|error| CommandError::caused_by("no token can be made", &error))?;
+        let token = LocalToken::generate().map_err(|error| CommandError::caused_by("cannot generate a token", &error))?;
         output::line(&address(&format!("http://{}", listener.local_addr()?), &token))?;
         output::print_to_stderr("Open this in a browser on this machine. It works until Ctrl-C.\n");
         icefield_dashboard::serve_relay(listener, client, token).await;

@@ -99,7 +99,7 @@ pub(crate) fn run(mut arguments: DevArgs) -> Result<u8, CommandError> {
     }
     if arguments.background {
         // A session of its own keeps the cluster running when the terminal is closed.
-        rustix::process::setsid().map_err(|error| CommandError::caused_by("cannot leave the terminal", &error))?;
+        rustix::process::setsid().map_err(|error| CommandError::caused_by("cannot detach from the terminal", &error))?;
     }
     let git = arguments.push.then(|| DevGit::new(&arguments.ssh_key)).transpose()?;
     // The file in this directory is the one that will be pushed.
@@ -157,6 +157,6 @@ fn servers(text: &str) -> Result<u8, String> {
     match text {
         "1" => Ok(1),
         "3" => Ok(3),
-        _ => Err("one or three".into()),
+        _ => Err("must be 1 or 3".into()),
     }
 }

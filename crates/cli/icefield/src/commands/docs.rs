@@ -45,7 +45,7 @@ pub(crate) fn run(arguments: &DocsArgs, program: &Command) -> Result<u8, Command
         Some(name) => {
             let found = docs.iter().find(|function| function.name == name.as_str());
             let function = found.ok_or_else(|| {
-                let error = CommandError::new(format!("there is no function {name:?}"));
+                let error = CommandError::new(format!("unknown function {name:?}"));
                 match icefield_spec::nearest(name, docs.iter().map(|function| function.name)) {
                     Some(near) => error.hint(format!("did you mean {near}?")),
                     None => error.hint("`icefield docs` lists them"),

@@ -73,14 +73,14 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &GitopsArgs) -> Result<u8, C
     connect::runtime()?.block_on(async {
         if arguments.stop {
             client.call(SetGitopsSource, [], &GitopsSourceRequest { stack, source: None }).await?;
-            return output::line(&format!("{name} follows no branch any more, and stays as it is")).map(|()| 0);
+            return output::line(&format!("stopped syncing {name}; its services are unchanged")).map(|()| 0);
         }
         let Some(url) = &arguments.url else {
             let mut found = client.call(ListGitopsSources, [], &()).await?;
             found.sources.retain(|status| stack.is_none() || status.stack == stack);
             return match (arguments.json.json, found.sources.is_empty()) {
                 (true, _) => output::json(&found),
-                (false, true) => output::line("No branch is followed; `icefield gitops URL` begins with one."),
+                (false, true) => output::line("No GitOps source is configured; add one with `icefield gitops URL`."),
                 (false, false) => output::print(&render::gitops_sources(&found.sources)),
             }
             .map(|()| 0);
@@ -89,11 +89,11 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &GitopsArgs) -> Result<u8, C
         let request = GitopsSourceRequest { stack, source: Some(arguments.source(url, &secret)?) };
         client.call(SetGitopsSource, [], &request).await.map_err(|error| match &error {
             ClientError::Rejected(body) if body.code == ErrorCode::Forbidden && request.stack.is_none() => {
-                CommandError::new(body.message.clone()).hint("a team follows a branch with -s NAMESPACE")
+                CommandError::new(body.message.clone()).hint("to sync a team's stack, pass -s NAMESPACE")
             }
             _ => error.into(),
         })?;
-        output::line(&format!("{name} follows {} of {url}", arguments.branch))?;
+        output::line(&format!("{name} syncs from branch {} of {url}", arguments.branch))?;
         output::line(&format!("its webhook is POST /hooks/{secret} at the HTTPS address of any git endpoint"))?;
         if arguments.no_wait { Ok(0) } else { first_sync(&client, request.stack.as_ref()).await }
     })
@@ -131,15 +131,15 @@ async fn first_sync(client: &Client, stack: Option<&StackName>) -> Result<u8, Co
     loop {
         let sources = client.call(ListGitopsSources, [], &()).await?.sources;
         let status = sources.into_iter().find(|status| status.stack.as_ref() == stack);
-        let status = status.ok_or_else(|| CommandError::new("somebody has ended it meanwhile"))?;
+        let status = status.ok_or_else(|| CommandError::new("the GitOps source was removed in the meantime"))?;
         if let Some(outcome) = status.report.as_ref().map(|report| report.outcome) {
             output::print(&render::gitops_sources(&[status]))?;
             return Ok(if matches!(outcome, SyncOutcome::Failed | SyncOutcome::Unreachable) { FAILED } else { 0 });
         }
         if status.turn.is_none() && start.elapsed() > CLAIM_TIMEOUT {
-            let error = CommandError::new("no server has begun to fetch it").code(UNFINISHED);
+            let error = CommandError::new("no server has started syncing the branch").code(UNFINISHED);
             return Err(
-                error.hint("it begins as soon as one runs `icefield git serve`; `icefield dev` needs --push for that")
+                error.hint("syncing starts once a server runs `icefield git serve`; for `icefield dev`, pass --push")
             );
         }
         tokio::time::sleep(Duration::from_millis(200)).await;

@@ -86,7 +86,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ImageArgs) -> Result<u8, Co
 pub(super) fn summary(pool: &Name, image: &PoolImage) -> String {
     let origin = match image.origin {
         ImageOrigin::Built => "is built",
-        ImageOrigin::Unchanged => "is as before",
+        ImageOrigin::Unchanged => "is unchanged",
         ImageOrigin::Fetched => "came from the cache",
     };
     format!("{} the image of {pool} {origin}", style("✓").green())

@@ -109,7 +109,7 @@ pub(crate) fn run(arguments: &ImportArgs) -> Result<u8, CommandError> {
     }
     let count = format!("{} of {} configurations could not be evaluated", failures.len(), names.len());
     let error =
-        if found > 0 { CommandError::new(format!("{count}; they are left out")) } else { CommandError::new(count) };
+        if found > 0 { CommandError::new(format!("{count}; they are skipped")) } else { CommandError::new(count) };
     Err(failures.values().fold(error, with_cause))
 }
 
@@ -187,7 +187,7 @@ pub(crate) fn write(path: Option<&Path>, text: &str) -> Result<(), CommandError>
         OpenOptions::new().write(true).create_new(true).open(path).and_then(|mut file| file.write_all(text.as_bytes()));
     written.map_err(|error| {
         let failure = CommandError::caused_by(format!("cannot write {}", path.display()), &error);
-        if path.exists() { failure.hint("import overwrites nothing; move that file away first") } else { failure }
+        if path.exists() { failure.hint("import never overwrites files; move the existing file first") } else { failure }
     })
 }
 

@@ -32,8 +32,8 @@ pub(super) fn starlark(file: &Path, out: Option<&Path>, cluster: Option<&str>) -
     if let Some(out) = out
         && directory_of(out)? != directory
     {
-        return Err(CommandError::new(format!("{} is not beside {}", out.display(), file.display()))
-            .cause("paths in the declaration are relative to the directory of the Compose file")
+        return Err(CommandError::new(format!("{} is not in the same directory as {}", out.display(), file.display()))
+            .cause("paths in the generated file are relative to the directory of the Compose file")
             .hint(format!("--out {}", file.with_file_name("icefield.star").display())));
     }
     let project = directory.file_name().unwrap_or_default().to_string_lossy().into_owned();

@@ -95,7 +95,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
     let place = arguments.on.as_ref().map_or("this machine", |target| &target.host);
     let survey = HostFacts::of(&shell).map_err(|error| {
         CommandError::caused_by(format!("cannot run commands as root on {place}"), &error)
-            .hint("it needs root or sudo without a password, and on another machine a login by SSH; --ssh gives options for that")
+            .hint("this requires root or passwordless sudo, and SSH access for a remote machine; pass SSH options with --ssh")
     })?;
     let installation = arguments.installation(cluster, &survey, place)?;
     let steps = installation.steps(&survey);
@@ -108,25 +108,25 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
         format!("the cluster at {}", installation.servers[0])
     };
     if steps.is_empty() {
-        output::line(&format!("{} {name} is {roles} already", style("✓").green()))?;
+        output::line(&format!("{} {name} is already {roles}", style("✓").green()))?;
         return if arguments.new_cluster && !arguments.dry_run {
             take_admin_token(&shell, &installation).map(|()| 0)
         } else {
             Ok(0)
         };
     }
-    output::line(&format!("{place} becomes {roles} of {of}, as {name} at {address}:"))?;
+    output::line(&format!("{place} will become {roles} of {of}, as {name} at {address}:"))?;
     if installation.rejoins {
         let reason = if arguments.rejoin {
             ", and stop the replicas that this cluster does not know"
         } else {
             ", because the node's certificate has expired"
         };
-        output::line(&format!("{} join again{reason}", style("+").green()))?;
+        output::line(&format!("{} rejoin{reason}", style("+").green()))?;
     }
     if installation.agent && is_public(*address) {
         output::line(&format!(
-            "{} close the ports of replicas to the outside, because the address is public",
+            "{} firewall the replicas' ports, because the address is public",
             style("+").green()
         ))?;
     }
@@ -146,7 +146,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
         let first = arguments.first_start(step, cluster, &shell, &survey, &installation)?;
         installation.take(step, &shell, first).map_err(|error| {
             CommandError::caused_by(format!("cannot {step}"), &error)
-                .hint("the same command goes on when the cause is gone")
+                .hint("fix the cause, then run the same command to resume")
         })?;
     }
     output::line(&format!("{} {name} is {roles}", style("✓").green()))?;
@@ -192,19 +192,19 @@ impl InstallArgs {
         let known = [&survey.server, &survey.node].into_iter().flatten().collect::<Vec<_>>();
         if known.iter().any(|name| name.is_empty()) {
             return Err(CommandError::new(format!(
-                "{place} has joined a cluster in another way, from an image, by its NixOS configuration or by hand"
+                "{place} already joined a cluster in another way: from an image, through its NixOS configuration, or manually"
             ))
-            .hint("`icefield cluster upgrade` replaces its program; docs/install.md shows how to remove it"));
+            .hint("`icefield cluster upgrade` replaces its binary; docs/install.md shows how to uninstall"));
         }
         let name = match (&self.name, known.first()) {
             (Some(name), _) => name.clone(),
             (None, known) => Name::new(known.map_or(&survey.host_name, |name| name)).map_err(|error| {
-                CommandError::caused_by("the host name cannot name a node", &error).hint("--name gives another one")
+                CommandError::caused_by("the hostname is not a valid node name", &error).hint("choose a name with --name")
             })?,
         };
         if let Some(other) = known.iter().find(|known| **known != name.as_str()) {
-            return Err(CommandError::new(format!("{place} is {other} already, and cannot be renamed"))
-                .hint("leave --name out"));
+            return Err(CommandError::new(format!("{place} is already named {other} and cannot be renamed"))
+                .hint("omit --name"));
         }
         let is_foreign_node = survey.node.is_some() && !self.is_of_cluster(cluster, survey, &name)?;
         let retires_server = self.has_foreign_server(cluster, survey, &name)?;
@@ -223,8 +223,8 @@ impl InstallArgs {
         // A token does not tell whether the node was removed.
         let rejoin_token = if self.rejoin && !self.no_agent { self.token()? } else { None };
         if rejoin_token.as_ref().is_some_and(|token| Some(token.id()) == survey.node_token) {
-            return Err(CommandError::new(format!("{name} has joined with this token before"))
-                .hint(format!("`icefield auth join-token create --node {name}` makes a new one")));
+            return Err(CommandError::new(format!("{name} has already used this join token"))
+                .hint(format!("create a new one with `icefield auth join-token create --node {name}`")));
         }
         let program = Program::read(&self.program.clone().unwrap_or_else(|| crate::own_binary().into()))?;
         Ok(Installation {
@@ -254,11 +254,11 @@ impl InstallArgs {
         }
         if self.git && !server {
             return Err(
-                CommandError::new("a git endpoint runs beside a server").hint("add --as-server or --new-cluster")
+                CommandError::new("a git endpoint requires a server on the same machine").hint("add --as-server or --new-cluster")
             );
         }
         if self.token.is_some() && server && !has_server && !self.no_agent {
-            return Err(CommandError::new("a token is for a server or for a node, and this machine is to be both")
+            return Err(CommandError::new("one join token cannot join a machine as both a server and a node")
                 .hint("install the server with --no-agent first, then the node with another token"));
         }
         Ok(server)
@@ -282,8 +282,8 @@ impl InstallArgs {
         let dialled = place.parse().ok().filter(|address| survey.addresses.contains(address));
         let address = self.address.or_else(|| survey.address()).or(dialled).ok_or_else(|| {
             let all = survey.addresses.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
-            CommandError::new(format!("it is not clear at which address the others reach {place}; it has: {all}"))
-                .hint("--address names one")
+            CommandError::new(format!("cannot determine which address to advertise for {place}; candidates: {all}"))
+                .hint("choose one with --address")
         })?;
         if !self.no_agent && is_public(address) && !survey.has_nft && !survey.is_nixos {
             return Err(CommandError::new(format!(
@@ -315,15 +315,15 @@ impl InstallArgs {
                     "you are logged in to the cluster at {}",
                     login.servers.join(", ")
                 ))
-                .hint("another ICEFIELD_HOME keeps the login to the new cluster apart"));
+                .hint("set another ICEFIELD_HOME to keep a separate login for the new cluster"));
             }
             own
         } else if self.token.is_some() {
             connect::server_urls(&cluster.server)?
         } else {
             let client = connect::find(cluster)?.ok_or_else(|| {
-                CommandError::new("you are logged in to no cluster").hint(
-                    "`icefield login URL`, or use --on from a machine that is logged in; --new-cluster forms a new one",
+                CommandError::new("not logged in to a cluster").hint(
+                    "run `icefield login URL`, use --on from a machine that is logged in, or create a cluster with --new-cluster",
                 )
             })?;
             connect::runtime()?.block_on(server_urls(&client))?
@@ -335,8 +335,8 @@ impl InstallArgs {
         match !urls.is_empty() && urls.iter().all(is_word) {
             true => Ok(urls),
             false => {
-                Err(CommandError::new("the cluster's servers are not named")
-                    .hint("write --server https://10.0.0.1:7700"))
+                Err(CommandError::new("no server specified")
+                    .hint("pass one, such as --server https://10.0.0.1:7700"))
             }
         }
     }
@@ -369,7 +369,7 @@ fn first_node_token(shell: &Shell, installation: &Installation) -> Result<JoinTo
         "create() {{ ICEFIELD_TOKEN=$(cat {SERVER_DATA}/admin-token) icefield --server {url} auth join-token create --ttl {TOKEN_TTL}; }}
         for _ in 1 2 3 4 5; do create 2>/dev/null && exit; sleep 1; done; create"
     );
-    parse(&shell.run(&script).map_err(|error| CommandError::caused_by("no join token can be made", &error))?)
+    parse(&shell.run(&script).map_err(|error| CommandError::caused_by("cannot create a join token", &error))?)
 }
 
 /// Logs in with the first admin's token, and deletes it from the machine.
@@ -393,5 +393,5 @@ fn take_admin_token(shell: &Shell, installation: &Installation) -> Result<(), Co
 }
 
 fn parse(token: &str) -> Result<JoinToken, CommandError> {
-    token.parse().map_err(|error| CommandError::caused_by("the join token cannot be used", &error))
+    token.parse().map_err(|error| CommandError::caused_by("invalid join token", &error))
 }

@@ -100,7 +100,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &JobArgs) -> Result<u8, Comm
                 let job = &full_name(&client, job).await?;
                 let run = known(&client, client.run_job(job).await, job).await?.run;
                 if *no_wait {
-                    output::line(&format!("run {run} of {job} begins; `icefield job history {job}` shows it"))?;
+                    output::line(&format!("started run {run} of {job}; check it with `icefield job history {job}`"))?;
                     return Ok(0);
                 }
                 follow(&client, job, run, timeout.duration()).await
@@ -118,12 +118,12 @@ async fn follow(client: &Client, job: &ServiceName, run: u64, limit: Duration) -
     loop {
         let left = limit.saturating_sub(start.elapsed());
         if left.is_zero() {
-            let message = format!("run {run} of {job} is still under way after {:.0} s", limit.as_secs_f64());
-            return Err(CommandError::new(message).hint("it goes on; `icefield job list` shows it"));
+            let message = format!("run {run} of {job} is still in progress after {:.0} s", limit.as_secs_f64());
+            return Err(CommandError::new(message).hint("the job continues; check it with `icefield job list`"));
         }
         let Some(status) = statuses.next(left.min(MAX_WAIT)).await? else { continue };
         let Some(known) = status.jobs.iter().find(|known| known.name == *job) else {
-            return Err(CommandError::new(format!("the job {job} is declared no more")));
+            return Err(CommandError::new(format!("job {job} was removed from the spec")));
         };
         let Some(current) = known.run.as_ref().filter(|current| current.number == run) else {
             return ended(client, job, run).await;
@@ -132,7 +132,7 @@ async fn follow(client: &Client, job: &ServiceName, run: u64, limit: Duration) -
         let line = match (&known.message, attempt) {
             (Some(message), _) => format!("run {run} {message}"),
             (None, Some((index, node))) => format!("{job}/{index} runs on {node}"),
-            (None, None) => format!("run {run} is being placed"),
+            (None, None) => format!("run {run} is being scheduled"),
         };
         if printed.as_ref() != Some(&line) {
             output::line(&line)?;
@@ -144,7 +144,7 @@ async fn follow(client: &Client, job: &ServiceName, run: u64, limit: Duration) -
 async fn ended(client: &Client, job: &ServiceName, run: u64) -> Result<u8, CommandError> {
     let runs = client.job(job).await?.runs;
     let Some(ended) = runs.iter().find(|ended| ended.number == run) else {
-        return Err(CommandError::new(format!("nothing is known of run {run} of {job} any more")));
+        return Err(CommandError::new(format!("run {run} of {job} is no longer in the job history")));
     };
     let because = if ended.message.is_empty() { String::new() } else { format!(": {}", ended.message) };
     let outcome = ended.outcome.map(|outcome| outcome.to_string()).unwrap_or_default();

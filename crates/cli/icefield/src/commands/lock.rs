@@ -39,7 +39,7 @@ pub(crate) fn run(arguments: &LockArgs) -> Result<u8, CommandError> {
         .flakes;
     changed.retain(|flake, locked| lock.flakes.get(flake) != Some(locked));
     if changed.is_empty() {
-        return output::line(&format!("{} needs no change", LockFile::NAME)).map(|()| 0);
+        return output::line(&format!("{} is up to date", LockFile::NAME)).map(|()| 0);
     }
     // The other entries may be for other values of -D.
     lock.flakes.extend(changed.clone());

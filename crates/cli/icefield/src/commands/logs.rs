@@ -318,7 +318,7 @@ impl LogsReader<'_> {
             self.client.members().await?;
             let index = self.opened[number].location.index;
             if !self.arguments.follow {
-                self.note(CommandError::caused_by(format!("the log of {}/{index} broke off", self.service), &*error));
+                self.note(CommandError::caused_by(format!("the log stream of {}/{index} was interrupted", self.service), &*error));
             }
         }
         Ok(())

@@ -10,7 +10,7 @@ use crate::command_error::CommandError;
 /// Splits an argument into the name of a service or job and the index of a replica. A last part that is a number is an
 /// index: no service of a namespace is called like that.
 pub(crate) fn service_or_replica(text: &str) -> Result<(ServiceName, Option<ReplicaIndex>), CommandError> {
-    split(text).map_err(|reason| CommandError::new("which service or replica?").cause(reason))
+    split(text).map_err(|reason| CommandError::new("invalid service or replica name").cause(reason))
 }
 
 /// Does the same as [`service_or_replica`], with the error as a text.

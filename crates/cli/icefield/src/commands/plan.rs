@@ -100,9 +100,9 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &PlanArgs) -> Result<u8, Com
         }
         None if arguments.out.is_some() => {
             return Err(CommandError::new(
-                "no cluster is running here, so there is nothing to plan against that could be applied",
+                "no cluster is running, and these options require one to plan against",
             )
-            .hint("`icefield dev FILE` starts one; --server URL names another"));
+            .hint("start one with `icefield dev FILE`, or select one with --server URL"));
         }
         // Without a cluster there is nothing to compare store paths with, so nothing needs to be built.
         None => {

@@ -151,8 +151,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RolloutArgs) -> Result<u8, 
                 }
             }
             (RolloutTarget::Base(_), Some(_)) => {
-                let hint = "leave out --to, or apply a file in which the base has that system";
-                return Err(CommandError::new("a base goes back to its last good system only").hint(hint));
+                let hint = "omit --to, or apply a file in which the base has that system";
+                return Err(CommandError::new("a base can only roll back to its last good system").hint(hint));
             }
             (RolloutTarget::Base(base), None) => match client.base_rollout(base, action).await? {
                 answer if of.json.json => return output::json(&answer).map(|()| 0),
@@ -167,16 +167,16 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RolloutArgs) -> Result<u8, 
 /// Returns the progress of a service after `undo`.
 fn undo_state(service: &ServiceStatus) -> WaitState {
     let name = &service.name;
-    let Some(rollout) = &service.rollout else { return WaitState::Failed(format!("{name} is gone")) };
+    let Some(rollout) = &service.rollout else { return WaitState::Failed(format!("{name} was removed")) };
     match rollout.state {
         RolloutState::RollingBack if rollout.paused => {
             WaitState::NeedsApproval(format!("{name}: {}", rollout.message))
         }
         RolloutState::RollingBack => WaitState::in_progress(service),
         RolloutState::Failed => WaitState::Failed(format!("{name}: {}", rollout.message)),
-        RolloutState::RolledBack => WaitState::Done(format!("{name} is back")),
+        RolloutState::RolledBack => WaitState::Done(format!("{name} is rolled back")),
         RolloutState::Progressing | RolloutState::Done | RolloutState::Superseded => {
-            WaitState::Done(format!("{name} goes to another revision, which someone has asked for since"))
+            WaitState::Done(format!("{name} is rolling out another revision, which was requested in the meantime"))
         }
     }
 }
@@ -184,7 +184,7 @@ fn undo_state(service: &ServiceStatus) -> WaitState {
 /// Returns the progress of a service after `retry`.
 fn retry_state(service: &ServiceStatus) -> WaitState {
     let name = &service.name;
-    let Some(rollout) = &service.rollout else { return WaitState::Failed(format!("{name} is gone")) };
+    let Some(rollout) = &service.rollout else { return WaitState::Failed(format!("{name} was removed")) };
     match rollout.state {
         RolloutState::Progressing if rollout.paused => {
             WaitState::NeedsApproval(format!("{name}: {}", rollout.message))
@@ -194,7 +194,7 @@ fn retry_state(service: &ServiceStatus) -> WaitState {
         }
         RolloutState::Failed => WaitState::Failed(format!("{name}: {}", rollout.message)),
         RolloutState::RolledBack => WaitState::Failed(format!("{name}: rolled back, because {}", rollout.message)),
-        RolloutState::Done => WaitState::Done(format!("{name} is as the file declares it")),
+        RolloutState::Done => WaitState::Done(format!("{name} is up to date")),
     }
 }
 
@@ -210,10 +210,10 @@ async fn find_kept_revision(client: &Client, service: &ServiceName, text: &str) 
     }
     let kept: Vec<String> = history.kept.iter().map(Revision::short).collect();
     let hint = match kept.as_slice() {
-        [] => format!("no revision of {service} is kept to go back to"),
-        kept => format!("kept are, newest first: {}", kept.join(", ")),
+        [] => format!("{service} has no earlier revision to roll back to"),
+        kept => format!("available revisions, newest first: {}", kept.join(", ")),
     };
-    Err(CommandError::new(format!("no single kept revision of {service} begins with {text:?}")).hint(hint))
+    Err(CommandError::new(format!("{text:?} does not match exactly one retained revision of {service}")).hint(hint))
 }
 
 fn status(cluster: &ClusterArgs, of: Option<&str>, json: JsonArgs, stale: StaleArgs) -> Result<u8, CommandError> {
@@ -223,7 +223,7 @@ fn status(cluster: &ClusterArgs, of: Option<&str>, json: JsonArgs, stale: StaleA
         status.bases.retain(|known| known.name.as_str() == base);
         status.services.clear();
         if status.bases.is_empty() {
-            return Err(CommandError::new(format!("there is no base {base} whose nodes are to run a system")));
+            return Err(CommandError::new(format!("base {base} not found, or it has no managed NixOS system")));
         }
     } else if let Some(written) = of {
         status.bases.clear();
@@ -299,19 +299,19 @@ pub(crate) async fn with_hint(client: &Client, service: &ServiceName, error: Cli
 fn outcome_message(action: RolloutAction, service: &RolloutTarget, rollout: &RolloutStatus) -> String {
     match action {
         RolloutAction::Pause => {
-            format!("the rollout of {service} is paused; `icefield rollout resume {service}` has it go on")
+            format!("the rollout of {service} is paused; continue it with `icefield rollout resume {service}`")
         }
-        RolloutAction::Resume => format!("the rollout of {service} goes on"),
-        RolloutAction::Promote => format!("the rollout of {service} is confirmed and goes on"),
+        RolloutAction::Resume => format!("resumed the rollout of {service}"),
+        RolloutAction::Promote => format!("promoted the rollout of {service}"),
         RolloutAction::Retry => {
-            format!("{service} is tried again; `icefield rollout status {service}` shows how far it is")
+            format!("retrying {service}; check progress with `icefield rollout status {service}`")
         }
         RolloutAction::Restart | RolloutAction::RestartReplica(_) => format!("{service} is restarted"),
         RolloutAction::Undo | RolloutAction::UndoTo(_) if rollout.state == RolloutState::RolledBack => {
-            format!("{service} is back")
+            format!("{service} is rolled back")
         }
         RolloutAction::Undo | RolloutAction::UndoTo(_) => {
-            format!("{service} goes back; `icefield rollout status {service}` shows how far it is")
+            format!("rolling back {service}; check progress with `icefield rollout status {service}`")
         }
     }
 }

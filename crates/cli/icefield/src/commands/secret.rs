@@ -71,11 +71,11 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &SecretArgs) -> Result<u8, C
                     }
                 };
                 output::line(&match answer.changed {
-                    false => format!("{name} has this value already (version {version})"),
+                    false => format!("{name} is unchanged (version {version})"),
                     true => format!(
                         "{name} is set (version {version}){}{}",
-                        of("taken up by", &answer.services),
-                        of("not before the next apply by", &answer.kept)
+                        of("rolling out to", &answer.services),
+                        of("pending until the next apply for", &answer.kept)
                     ),
                 })?;
             }
@@ -90,7 +90,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &SecretArgs) -> Result<u8, C
             SecretCommand::Rm { name, namespace, force } => {
                 let namespace = resolve_namespace(&client, namespace.clone()).await?;
                 client.remove_secret(name, namespace.as_ref(), *force).await?;
-                output::line(&format!("{name} is gone"))?;
+                output::line(&format!("removed {name}"))?;
             }
         }
         Ok(0)
@@ -114,8 +114,8 @@ fn value(file: Option<&PathBuf>) -> Result<SecretValue, CommandError> {
         Some(path) => std::fs::read(path)
             .map_err(|error| CommandError::caused_by(format!("cannot read {}", path.display()), &error))?,
         None if std::io::stdin().is_terminal() => {
-            return Err(CommandError::new("the value cannot be typed, because others might see it").hint(
-                "write it into the command, like `pass show db | icefield secret set NAME`, or give --file FILE",
+            return Err(CommandError::new("refusing to read a secret from the terminal, where it would be visible").hint(
+                "pipe it in, as in `pass show db | icefield secret set NAME`, or use --file FILE",
             ));
         }
         None => {

@@ -90,7 +90,7 @@ pub(crate) struct ServerArgs {
 
 fn heartbeat(text: &str) -> Result<Millis, &'static str> {
     let time = text.parse::<Millis>().ok().filter(|time| (75..=1_000).contains(&time.get()));
-    time.ok_or("write a time from 75ms to 1s")
+    time.ok_or("must be between 75ms and 1s")
 }
 
 pub(crate) fn run(arguments: ServerArgs) -> Result<u8, CommandError> {
@@ -131,9 +131,9 @@ pub(crate) fn run(arguments: ServerArgs) -> Result<u8, CommandError> {
     };
     if runtime.block_on(serve(config))? == Shutdown::ClockStepped {
         drop(runtime);
-        tracing::warn!("the machine's clock was set, so the server restarts with the new time");
+        tracing::warn!("the system clock was stepped; restarting the server");
         let error = std::process::Command::new(std::env::current_exe()?).args(std::env::args_os().skip(1)).exec();
-        return Err(CommandError::caused_by("the server cannot restart", &error));
+        return Err(CommandError::caused_by("cannot restart the server", &error));
     }
     Ok(0)
 }
@@ -150,7 +150,7 @@ async fn serve(config: ServerConfig) -> Result<Shutdown, CommandError> {
     // `icefield dev` has no certificates, and its clock steps whenever a laptop wakes up.
     let follows_clock = matches!(config.security, Security::Tls { .. });
     let clock = Clock::start();
-    let failed = |error: &dyn std::error::Error| CommandError::caused_by("the server cannot start", error);
+    let failed = |error: &dyn std::error::Error| CommandError::caused_by("cannot start the server", error);
     let refused = |error: StartError| {
         let code = if matches!(error, StartError::Removed(_)) { REMOVED } else { 1 };
         failed(&error).code(code)
@@ -165,8 +165,7 @@ async fn serve(config: ServerConfig) -> Result<Shutdown, CommandError> {
     let server = started.map_err(refused)?;
     if let Some(path) = server.admin_token() {
         output::line(&format!(
-            "the cluster has a certificate authority now; the token of its first admin is in {}\n\
-                 log in with it: icefield login https://{} < {}",
+            "created the cluster CA; the initial admin token is in {}\nlog in with it: icefield login https://{} < {}",
             path.display(),
             server.address(),
             path.display()
@@ -174,7 +173,7 @@ async fn serve(config: ServerConfig) -> Result<Shutdown, CommandError> {
     }
     if joins {
         output::line(&format!(
-            "this server is at {}; `icefield cluster member list` shows when it has caught up and votes",
+            "this server is at {}; `icefield cluster member list` shows when it has caught up and become a voter",
             server.address()
         ))?;
     }
@@ -187,7 +186,7 @@ async fn serve(config: ServerConfig) -> Result<Shutdown, CommandError> {
     };
     server.run_until(until).await.map_err(|error| {
         let code = if matches!(error, ServerError::Removed(_)) { REMOVED } else { 1 };
-        CommandError::caused_by("the server has ended", &error).code(code)
+        CommandError::caused_by("the server stopped", &error).code(code)
     })?;
     Ok(shutdown)
 }
@@ -228,7 +227,7 @@ fn is_member(data: &Path) -> bool {
 /// Parses a destination of the audit log.
 fn audit_sink(text: &str) -> Result<AuditSink, CommandError> {
     let text = token_or_file(text)?;
-    let hint = "write `syslog`, syslog:SOCKET, or the URL of a collector that takes JSON lines";
+    let hint = "expected `syslog`, syslog:SOCKET, or the URL of a collector that accepts JSON lines";
     match text.split_once(':') {
         None if text == "syslog" => Ok(AuditSink::Syslog(None)),
         Some(("syslog", socket)) if socket.starts_with('/') => Ok(AuditSink::Syslog(Some(socket.into()))),
@@ -240,17 +239,17 @@ fn audit_sink(text: &str) -> Result<AuditSink, CommandError> {
             Ok(AuditSink::Http { http: Http::new(HttpOptions::default(), None), url: text })
         }
         Some(("http", _)) => {
-            Err(CommandError::new("the audit log goes to other machines over https:// alone").hint(hint))
+            Err(CommandError::new("a remote audit sink must use https://").hint(hint))
         }
         // The text is not shown, because it may be a URL with a password.
-        _ => Err(CommandError::new("--audit-to names nothing that the audit log can be sent to").hint(hint)),
+        _ => Err(CommandError::new("invalid --audit-to sink").hint(hint)),
     }
 }
 
 fn peer(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, url)) if !name.is_empty() && url.starts_with("http://") => Ok((name.into(), url.into())),
-        _ => Err("write it like s1=http://127.0.0.1:7700".into()),
+        _ => Err("expected NAME=URL, such as s1=http://127.0.0.1:7700".into()),
     }
 }
 

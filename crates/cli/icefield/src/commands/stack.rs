@@ -46,7 +46,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &StacksArgs) -> Result<u8, C
             StackCommand::List { .. } => output::print(&render::stacks(&spec.declared_by))?,
             StackCommand::Remove { name, yes } => {
                 if !spec.declared_by.values().any(|owner| owner == name) {
-                    return Err(CommandError::new(format!("there is no stack {name}"))
+                    return Err(CommandError::new(format!("stack {name} not found"))
                         .hint("`icefield stack list` shows them"));
                 }
                 let stack = Some(Stack::new(name.clone()));

@@ -77,12 +77,12 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &StatusArgs) -> Result<u8, C
 
 /// Returns the error for a service that the cluster does not have. It suggests one that exists.
 pub fn unknown_service<'a>(name: &str, known: impl Iterator<Item = &'a str> + Clone) -> CommandError {
-    let error = CommandError::new(format!("there is no service {name:?}"));
+    let error = CommandError::new(format!("service {name:?} not found"));
     if known.clone().next().is_none() {
-        return error.hint("the cluster has none; `icefield apply FILE` declares services");
+        return error.hint("the cluster has no services; deploy some with `icefield apply FILE`");
     }
     match icefield_spec::nearest(name, known.clone()) {
         Some(near) => error.hint(format!("did you mean {near}?")),
-        None => error.hint(format!("the cluster has: {}", known.collect::<Vec<_>>().join(", "))),
+        None => error.hint(format!("available services: {}", known.collect::<Vec<_>>().join(", "))),
     }
 }

@@ -125,14 +125,14 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &VolumeArgs) -> Result<u8, C
             VolumeCommand::Cancel { owner } => {
                 let owner = &full_owner(&client, owner).await?;
                 client.cancel_volume_move(owner).await?;
-                output::line(&format!("the volumes of {owner} stay where they are"))?;
+                output::line(&format!("cancelled the volume move of {owner}"))?;
             }
             VolumeCommand::Export(arguments) => return volumes::export(&client, arguments).await,
             VolumeCommand::Import(arguments) => return volumes::import(&client, arguments).await,
             VolumeCommand::Release { owner, yes } => {
                 let owner = &full_owner(&client, owner).await?;
                 if !yes {
-                    agreed(&format!("{owner} will start with no data. Go on?"))?;
+                    agreed(&format!("{owner} will start with no data. Continue?"))?;
                 }
                 client.release_volumes(owner).await?;
                 output::line(&format!("{owner} may start anywhere, with empty volumes"))?;
@@ -156,7 +156,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &VolumeArgs) -> Result<u8, C
                     None => format!("the orphaned volumes of {} on {node}", removal.owner),
                 };
                 if !yes {
-                    agreed(&format!("All data in {what} will be lost. Go on?"))?;
+                    agreed(&format!("All data in {what} will be lost. Continue?"))?;
                 }
                 client.remove_volumes(&removal).await?;
                 output::line(&format!("removed {what}"))?;
@@ -176,11 +176,11 @@ async fn resume(client: &Client, yes: bool) -> Result<(), CommandError> {
     if let Some(recovery) = status.conditions.iter().find(|condition| condition.kind == ConditionKind::Recovering) {
         output::line(&recovery.message)?;
         if !yes {
-            agreed("Resume all the same?")?;
+            agreed("Resume anyway?")?;
         }
     }
     client.call(ResumeVolumes, [], &()).await?;
-    output::line("the recovery is over: replicas with volumes follow the spec again")
+    output::line("recovery finished: replicas with volumes are reconciled again")
 }
 
 /// Asks a person for confirmation; an error if the response is no.

@@ -42,13 +42,13 @@ pub(super) async fn run(client: &Client, arguments: &MoveArgs) -> Result<u8, Com
         let preview = client.preview_volume_move(owner, node).await?;
         output::line(&describe(owner, node, &preview))?;
         if preview.runs && !arguments.yes {
-            agreed("Go on?")?;
+            agreed("Continue?")?;
         }
     }
     let begin = Instant::now();
     client.move_volumes(owner, node).await?;
     if arguments.no_wait {
-        output::line("the move is under way; `icefield volume list` shows its progress")?;
+        output::line("the move has started; check progress with `icefield volume list`")?;
         return Ok(0);
     }
     output::print_to_stderr(&format!("Ctrl-C does not stop the move; `icefield volume cancel {owner}` does\n"));
@@ -56,18 +56,18 @@ pub(super) async fn run(client: &Client, arguments: &MoveArgs) -> Result<u8, Com
     let volumes = client.volumes().await?.volumes;
     let Some(now) = volumes.iter().find(|volume| volume.owner == *owner && volume.state.is_attached()) else {
         return Err(
-            CommandError::new(format!("{owner} no longer has these volumes")).hint("`icefield events` says why")
+            CommandError::new(format!("{owner} no longer has these volumes")).hint("see `icefield events` for the reason")
         );
     };
     if now.node != *node {
         return Err(CommandError::new(format!("the volumes of {owner} stay on {}", now.node))
-            .hint("`icefield events` says why; the replica goes on there"));
+            .hint("see `icefield events` for the reason; the replica keeps running there"));
     }
     output::line(&format!("the volumes of {owner} are on {node}"))?;
     let healthy = wait_until_healthy(client, owner).await?;
     output::line(&match healthy {
         true => format!("{owner} runs there; it was down for {}", seconds(begin.elapsed())),
-        false => format!("{owner} has not become healthy yet; `icefield status {}` shows it", owner.service),
+        false => format!("{owner} is not healthy yet; check `icefield status {}`", owner.service),
     })?;
     Ok(u8::from(!healthy))
 }
@@ -85,7 +85,7 @@ fn describe(owner: &VolumeOwner, node: &Name, preview: &VolumeMovePreview) -> St
         return sizes;
     }
     let time = Duration::from_secs(size.get() / ASSUMED_RATE + 1);
-    format!("{sizes}\n{owner} is down until they are copied: about {} over a network of 1 Gbit/s", seconds(time))
+    format!("{sizes}\n{owner} will be down during the copy: about {} at 1 Gbit/s", seconds(time))
 }
 
 /// Shows the progress of a move until it is over.
@@ -106,7 +106,7 @@ async fn watch(client: &Client, owner: &VolumeOwner) -> Result<(), CommandError>
         };
         if live.is_live() {
             let text = match moving.progress {
-                None => format!("{owner} stops"),
+                None => format!("stopping {owner}"),
                 Some(now) => {
                     let (start, before) = *first.get_or_insert((Instant::now(), now));
                     progress(now, start.elapsed(), before)

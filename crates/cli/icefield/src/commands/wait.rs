@@ -62,13 +62,13 @@ pub(crate) async fn follow(
     state_of: impl Fn(&ServiceStatus) -> WaitState,
 ) -> Result<u8, CommandError> {
     if arguments.no_wait {
-        output::line(&format!("asked for; `icefield rollout status {service}` shows how far it is"))?;
+        output::line(&format!("requested; check progress with `icefield rollout status {service}`"))?;
         return Ok(0);
     }
     tokio::select! {
         followed = poll(client, service, arguments.timeout.duration(), state_of) => followed,
         _ = tokio::signal::ctrl_c() => {
-            output::line(&format!("the cluster goes on; `icefield rollout status {service}` shows how far it is"))?;
+            output::line(&format!("the rollout continues; check progress with `icefield rollout status {service}`"))?;
             Ok(INTERRUPTED)
         }
     }
@@ -87,13 +87,13 @@ async fn poll(
     loop {
         let left = limit.saturating_sub(start.elapsed());
         if left.is_zero() {
-            let message = format!("{service} is not done after {:.1} s; the cluster goes on", limit.as_secs_f64());
-            let hint = format!("`icefield rollout status {service}` shows how far it is");
+            let message = format!("timed out waiting for {service} after {:.1} s; the rollout continues", limit.as_secs_f64());
+            let hint = format!("check progress with `icefield rollout status {service}`");
             return Err(CommandError::new(message).code(UNFINISHED).cause(last).hint(hint));
         }
         let Some(status) = statuses.next(left.min(Duration::from_secs(1))).await? else { continue };
         let Some(found) = status.services.iter().find(|known| known.name == *service) else {
-            return Err(CommandError::new(format!("{service} was taken out of the file meanwhile")));
+            return Err(CommandError::new(format!("{service} was removed from the spec in the meantime")));
         };
         let error = |message: &str, cause, code| CommandError::new(message).cause(cause).code(code);
         match state_of(found) {
@@ -105,10 +105,10 @@ async fn poll(
             WaitState::Failed(why) => {
                 let unhealthy = found.replicas.iter().find(|replica| replica.state != ReplicaState::Healthy);
                 let which = unhealthy.map_or_else(|| "N".to_owned(), |replica| replica.index.to_string());
-                let hint = format!("`icefield logs {service}/{which}` shows what it wrote");
-                return Err(error("it has failed", why, FAILED).hint(hint));
+                let hint = format!("see `icefield logs {service}/{which}` for its output");
+                return Err(error("the rollout failed", why, FAILED).hint(hint));
             }
-            WaitState::NeedsApproval(how) => return Err(error("it waits for a person's decision", how, UNFINISHED)),
+            WaitState::NeedsApproval(how) => return Err(error("the rollout is waiting for manual approval", how, UNFINISHED)),
             WaitState::Waiting(line) => {
                 live.show(&format!("{} {line}\n", style("…").yellow()))?;
                 last = line;

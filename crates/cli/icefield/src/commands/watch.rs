@@ -28,7 +28,7 @@ pub(super) fn run(cluster: &ClusterArgs, json: JsonArgs, stale: StaleArgs) -> Re
                     if json.json {
                         outage.pause_and_warn().await;
                     } else if outage.pause().await {
-                        let notice = style("no server answers; this is what was known last").red();
+                        let notice = style("no server is reachable; showing the last known status").red();
                         live.show(&format!("{notice}\n{shown}"))?;
                     }
                     continue;

@@ -55,7 +55,7 @@ impl DevCluster {
         notes: mpsc::UnboundedSender<String>,
     ) -> Result<Self, CommandError> {
         let slots = Slots::load(&layout)?;
-        let fail = |error: &dyn std::error::Error| CommandError::caused_by("cannot make the cluster's token", error);
+        let fail = |error: &dyn std::error::Error| CommandError::caused_by("cannot create the cluster's token", error);
         let token = LocalToken::generate().map_err(|error| fail(&error))?;
         write_private(&layout.token(), format!("{}\n", token.reveal()).as_bytes()).map_err(|error| fail(&error))?;
         Ok(Self {

@@ -63,7 +63,7 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
         }
         ensure_running(&mut child, &mut written)?;
         if start.elapsed() > limit {
-            return Err(CommandError::new("the dev cluster does not start").hint(format!("see {}", log.display())));
+            return Err(CommandError::new("the dev cluster failed to start").hint(format!("see {}", log.display())));
         }
         std::thread::sleep(POLL_INTERVAL);
     };
@@ -77,17 +77,17 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
             }
             ensure_running(&mut child, &mut written)?;
             if start.elapsed() > limit {
-                return Err(CommandError::new("the file is not in force yet").hint(format!("see {}", log.display())));
+                return Err(CommandError::new("the file has not been applied yet").hint(format!("see {}", log.display())));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         };
         follow(&client, &revision, Followed::default(), limit.saturating_sub(start.elapsed()), &mut live)
             .await
-            .map_err(|error| error.hint("the cluster goes on; `icefield dev --stop` ends it"))?;
+            .map_err(|error| error.hint("the cluster keeps running; stop it with `icefield dev --stop`"))?;
         for line in fs::read_to_string(&log)?.lines().filter(|line| line.starts_with(UNSET)) {
             output::line(line)?;
         }
-        output::line("running in the background (`icefield dev --stop` ends it)")?;
+        output::line("running in the background (stop it with `icefield dev --stop`)")?;
         for website in websites(&spec, &client.status(None, connect::NO_WAIT).await?) {
             output::line(&format!("  {website}"))?;
         }
@@ -101,7 +101,7 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
         if let Some(git) = running.git {
             while std::net::TcpStream::connect(("127.0.0.1", git.ssh)).is_err() {
                 if start.elapsed() > limit {
-                    return Err(CommandError::new("the git endpoint does not start")
+                    return Err(CommandError::new("the git endpoint failed to start")
                         .hint(format!("see {}", layout.log("git").display())));
                 }
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -150,7 +150,7 @@ fn ensure_running(child: &mut Child, log: &mut File) -> Result<(), CommandError>
         None => Ok(()),
         Some(status) => {
             output::print_to_stderr(&tail(log));
-            Err(CommandError::new(format!("the dev cluster has ended ({status})")))
+            Err(CommandError::new(format!("the dev cluster exited ({status})")))
         }
     }
 }

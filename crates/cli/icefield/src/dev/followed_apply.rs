@@ -65,15 +65,15 @@ fn text(now: &Progress, took: Duration) -> Option<String> {
     let took = took.as_secs_f64();
     let (head, lines) = match now {
         Progress::Done { unplaceable: 0 } => {
-            return Some(format!("{} all is as declared, after {took:.1} s; Ctrl-C ends it", style("✓").green()));
+            return Some(format!("{} rollout complete, after {took:.1} s; Ctrl-C stops the cluster", style("✓").green()));
         }
         Progress::Done { unplaceable } => {
             let sign = style("!").yellow();
-            return Some(format!("{sign} {unplaceable} replicas fit nowhere; `icefield explain` says why"));
+            return Some(format!("{sign} {unplaceable} replicas are unschedulable; see `icefield explain`"));
         }
-        Progress::Failed(reasons) => (format!("{} not all is as declared:", style("✗").red()), reasons),
-        Progress::NeedsApproval(waiting) => (format!("{} a person has to decide:", style("!").yellow()), waiting),
-        Progress::Waiting(waiting) => (format!("{} still going on after {took:.0} s:", style("…").yellow()), waiting),
+        Progress::Failed(reasons) => (format!("{} the rollout failed:", style("✗").red()), reasons),
+        Progress::NeedsApproval(waiting) => (format!("{} waiting for manual approval:", style("!").yellow()), waiting),
+        Progress::Waiting(waiting) => (format!("{} still in progress after {took:.0} s:", style("…").yellow()), waiting),
         Progress::Superseded => return None,
     };
     let lines = shortened(lines.clone()).into_iter().map(|line| format!("\n  {}", one_line(line)));

@@ -54,8 +54,8 @@ impl DevGit {
             keys = own.filter(|file| is_own(file) && read_ssh_keys(std::slice::from_ref(file)).is_ok()).collect();
         }
         if read_ssh_keys(&keys)?.is_empty() {
-            return Err(CommandError::new("you have no SSH key in ~/.ssh")
-                .hint("`ssh-keygen -t ed25519` makes one; --ssh-key FILE names another"));
+            return Err(CommandError::new("no SSH key found in ~/.ssh")
+                .hint("generate one with `ssh-keygen -t ed25519`, or pass --ssh-key FILE"));
         }
         Ok(Self { keys })
     }

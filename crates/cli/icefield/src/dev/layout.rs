@@ -153,7 +153,7 @@ impl Layout {
         let refused = |error: &dyn std::error::Error| {
             let data = self.root.display();
             CommandError::caused_by(format!("cannot use the dev cluster in {data}"), error)
-                .hint(format!("to start over, move all of {data} away, or name another directory with --data"))
+                .hint(format!("to start over, move all of {data} away, or choose another directory with --data"))
         };
         for server in fs::read_dir(self.root.join("servers")).into_iter().flatten().flatten() {
             icefield_raft::check_format(&server.path()).map_err(|error| refused(&error))?;
@@ -180,7 +180,7 @@ impl Layout {
             // An earlier command may have created the directory above for this user alone.
             for directory in [root.parent(), Some(&root)].into_iter().flatten() {
                 make_traversable(directory).map_err(|error| {
-                    CommandError::caused_by(format!("cannot open {} to users of replicas", directory.display()), &error)
+                    CommandError::caused_by(format!("cannot make {} traversable for service users", directory.display()), &error)
                 })?;
             }
         }

@@ -23,7 +23,7 @@ pub(crate) fn cut_power(name: &str, data: Option<&Path>) -> Result<u8, CommandEr
     // While the marker exists, the supervisor starts no new agent. One that it was just starting is killed in a later round.
     while let Some(pid) = agent_of(&layout, name) {
         if start.elapsed() > TIMEOUT {
-            return Err(CommandError::new(format!("the agent of {name} does not end")));
+            return Err(CommandError::new(format!("timed out waiting for the agent of {name} to exit")));
         }
         kill_agent(&layout, name, pid);
         kill_replicas(&layout, name)?;
@@ -31,7 +31,7 @@ pub(crate) fn cut_power(name: &str, data: Option<&Path>) -> Result<u8, CommandEr
     }
     // An agent that was dead before may have left replicas.
     kill_replicas(&layout, name)?;
-    output::line(&format!("node {name} is without power; `icefield dev start-node {name}` gives it back"))?;
+    output::line(&format!("node {name} is powered off; start it with `icefield dev start-node {name}`"))?;
     Ok(0)
 }
 
@@ -40,14 +40,14 @@ pub(crate) fn restore_power(name: &str, data: Option<&Path>) -> Result<u8, Comma
     let layout = find(name, data)?;
     match fs::remove_file(layout.power_off_marker(name)) {
         Ok(()) => output::line(&format!("node {name} is starting"))?,
-        Err(_) => output::line(&format!("node {name} has power"))?,
+        Err(_) => output::line(&format!("node {name} is already powered on"))?,
     }
     Ok(0)
 }
 
 fn kill_replicas(layout: &Layout, name: &str) -> Result<usize, CommandError> {
     icefield_agent::kill_all(&layout.node(name))
-        .map_err(|error| CommandError::caused_by(format!("some replicas of {name} may be left"), &error))
+        .map_err(|error| CommandError::caused_by(format!("some replicas of {name} may still be running"), &error))
 }
 
 fn agent_of(layout: &Layout, name: &str) -> Option<u32> {
@@ -75,7 +75,7 @@ fn find(name: &str, data: Option<&Path>) -> Result<Layout, CommandError> {
         let error = CommandError::new(format!("the dev cluster has no node {name:?}"));
         return Err(match icefield_spec::nearest(name, known.clone()) {
             Some(near) => error.hint(format!("did you mean {near}?")),
-            None => error.hint(format!("it has: {}", known.collect::<Vec<_>>().join(", "))),
+            None => error.hint(format!("available nodes: {}", known.collect::<Vec<_>>().join(", "))),
         });
     }
     Ok(Layout::new(running.data))

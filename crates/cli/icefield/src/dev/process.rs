@@ -77,13 +77,13 @@ async fn supervise(
         }
         let started = Instant::now();
         let ended = match spec.spawn() {
-            Err(error) => format!("cannot be started: {error}"),
+            Err(error) => format!("failed to start: {error}"),
             Ok(mut child) => {
                 pid.send_replace(child.id());
                 tokio::select! {
                     status = child.wait() => {
                         pid.send_replace(None);
-                        status.map_or_else(|error| error.to_string(), |status| format!("has ended ({status})"))
+                        status.map_or_else(|error| error.to_string(), |status| format!("exited ({status})"))
                     }
                     _ = stop.changed() => {
                         spec.end(&mut child).await;
@@ -100,7 +100,7 @@ async fn supervise(
             pause = INITIAL_BACKOFF;
         }
         // The receiver is gone when the cluster is being ended.
-        let _ = notes.send(format!("{} {ended}; starting it anew (log: {})", spec.title, spec.log.display()));
+        let _ = notes.send(format!("{} {ended}; restarting it (log: {})", spec.title, spec.log.display()));
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
             _ = stop.changed() => return,

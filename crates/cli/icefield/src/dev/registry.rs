@@ -73,7 +73,7 @@ impl Registry {
         if running.len() < 2 {
             return Ok(running.pop());
         }
-        let error = CommandError::new("several dev clusters are running; say which one is meant");
+        let error = CommandError::new("several dev clusters are running; select one");
         Err(running.iter().fold(error, |error, cluster| {
             let file = cluster.file.display();
             let data = cluster.data.display();

@@ -36,7 +36,7 @@ pub(super) fn skip_unrunnable(spec: &mut Spec, nix: &NixArgs) -> Result<Vec<Stri
         let error = CommandError::new("this machine cannot run what the file declares");
         return Err(missing.iter().fold(error, |error, (name, needs)| error.cause(format!("{name} needs {needs}"))));
     }
-    let lines = missing.iter().map(|(name, needs)| format!("{name} is left out: it needs {needs}")).collect();
+    let lines = missing.iter().map(|(name, needs)| format!("{name} is skipped: it needs {needs}")).collect();
     *spec = rest;
     Ok(lines)
 }

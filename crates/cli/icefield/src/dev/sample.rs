@@ -17,7 +17,7 @@ pub(super) fn nodes_to_start(spec: &Spec, sample: Option<u32>) -> Result<Vec<Nam
     let wanted = sample.map_or(declared, u64::from).min(declared);
     if wanted > MAX_AGENTS {
         return Err(CommandError::new(format!(
-            "the file declares {declared} nodes; one machine can hold agents for {MAX_AGENTS}"
+            "the file declares {declared} nodes; a dev cluster supports at most {MAX_AGENTS}"
         ))
         .hint("--sample 8 starts eight of them; `icefield plan` and `icefield compile` work on all"));
     }

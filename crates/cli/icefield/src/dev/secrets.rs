@@ -9,7 +9,7 @@ use icefield_spec::{Name, Spec};
 use crate::command_error::CommandError;
 
 /// The start of the line about secrets that got random values. `dev --detach` looks for it in the log.
-pub(super) const UNSET: &str = "nobody has set ";
+pub(super) const UNSET: &str = "no value set for ";
 
 /// The namespace and the name of a secret.
 type Id = (Option<Name>, Name);
@@ -27,7 +27,7 @@ impl DevSecrets {
         for text in all {
             // The error does not show the text, because that may be the value.
             let wrong =
-                || CommandError::new("--secret needs NAME=VALUE").hint("write it like --secret db-password=VALUE");
+                || CommandError::new("--secret needs NAME=VALUE").hint("for example: --secret db-password=VALUE");
             let (id, value) = text.split_once('=').filter(|(_, value)| !value.is_empty()).ok_or_else(wrong)?;
             let (namespace, name) = id.rsplit_once('/').map_or((None, id), |(namespace, name)| (Some(namespace), name));
             let named = |name: &str| Name::new(name).map_err(|error| CommandError::new(error.to_string()));

@@ -90,7 +90,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, CommandError> {
         };
         let Session { cluster, mut live, .. } = session;
         // Everything must end even if nobody reads the output any more.
-        let _ = live.note("ending the cluster …");
+        let _ = live.note("stopping the cluster …");
         cluster.stop().await;
         result
     });
@@ -100,9 +100,9 @@ pub(crate) fn run(options: &Options) -> Result<u8, CommandError> {
 
 /// Returns the error for a data directory that another cluster is using.
 pub(super) fn already_running(layout: &Layout) -> CommandError {
-    let pid = layout.read_running().map_or(String::new(), |running: Running| format!(" (process {})", running.pid));
-    CommandError::new(format!("a dev cluster already runs with the data in {}{pid}", layout.root().display()))
-        .hint(format!("`icefield dev --stop --data {}` ends it", layout.root().display()))
+    let pid = layout.read_running().map_or(String::new(), |running: Running| format!(" (PID {})", running.pid));
+    CommandError::new(format!("a dev cluster is already running in {}{pid}", layout.root().display()))
+        .hint(format!("stop it with `icefield dev --stop --data {}`", layout.root().display()))
 }
 
 /// Refuses to start a cluster for a file that has one already, unless a data directory was named. Commands could not tell them apart.
@@ -111,7 +111,7 @@ pub(super) fn reject_second_cluster(options: &Options) -> Result<(), CommandErro
     match running.into_iter().find(|running| running.file == options.source.path()) {
         Some(running) => {
             let error = already_running(&Layout::new(running.data));
-            Err(error.hint("`icefield apply` changes it; with --data DIRECTORY, another one starts beside it"))
+            Err(error.hint("update it with `icefield apply`, or start a second one with --data DIRECTORY"))
         }
         None => Ok(()),
     }
@@ -182,7 +182,7 @@ impl Session<'_> {
         let without_power = nodes.iter().filter(|name| self.layout.power_off_marker(name.as_str()).exists());
         for name in without_power {
             self.live
-                .note(&format!("! node {name} is without power; `icefield dev start-node {name}` gives it back"))?;
+                .note(&format!("! node {name} is powered off; start it with `icefield dev start-node {name}`"))?;
         }
         let client = self.cluster.client();
         let files = WatchedFiles::new(evaluated.files.iter().cloned());
@@ -275,7 +275,7 @@ impl Session<'_> {
             tokio::select! {
                 Some(line) = build_lines.recv() => self.live.note(&line)?,
                 done = &mut work => {
-                    return done.map_err(|error| CommandError::caused_by("the evaluation broke off", &error))?;
+                    return done.map_err(|error| CommandError::caused_by("the evaluation was aborted", &error))?;
                 }
             }
         }
@@ -292,7 +292,7 @@ impl Session<'_> {
             Ok(Err(mistakes)) => {
                 files.follow(mistakes.files);
                 self.live.note(mistakes.text.trim_end())?;
-                self.live.note(&format!("{} the cluster stays as it was", style("!").yellow()))?;
+                self.live.note(&format!("{} the cluster is unchanged", style("!").yellow()))?;
                 return Ok(None);
             }
             Err(error) => return self.reject(&error),
@@ -321,7 +321,7 @@ impl Session<'_> {
     /// Shows why a change is not applied.
     fn reject(&mut self, error: &CommandError) -> Result<Option<TrackedApply>, CommandError> {
         self.live.note(error.text().trim_end())?;
-        self.live.note(&format!("{} the cluster stays as it was", style("!").yellow()))?;
+        self.live.note(&format!("{} the cluster is unchanged", style("!").yellow()))?;
         Ok(None)
     }
 
@@ -378,7 +378,7 @@ impl Drop for StopOnDrop {
 fn note_random_secrets(live: &mut LiveText, made: &[String]) -> Result<(), CommandError> {
     let names = made.join(", ");
     let what = if made.len() == 1 { "a random value" } else { "random values" };
-    live.note(&format!("{UNSET}{names}: given {what}; `icefield secret set NAME` or --secret gives another"))
+    live.note(&format!("{UNSET}{names}: generated {what}; override with `icefield secret set NAME` or --secret"))
 }
 
 /// Sends each new status until the receiver is gone.

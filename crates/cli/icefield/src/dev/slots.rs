@@ -43,7 +43,7 @@ impl Slots {
         let path = layout.slots();
         match fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| {
-                CommandError::caused_by(format!("{} is damaged", path.display()), &error)
+                CommandError::caused_by(format!("{} is corrupt", path.display()), &error)
                     .hint("start with another --data, or remove the directory to start afresh")
             }),
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::new(&layout.root().to_string_lossy())),
@@ -137,8 +137,8 @@ fn reserve_again(port: u16) -> Result<ReservedPort, CommandError> {
         match ReservedPort::take(port) {
             Ok(reserved) => return Ok(reserved),
             Err(error) if tries == MAX_ATTEMPTS => {
-                return Err(CommandError::caused_by(format!("cannot use port {port} of 127.0.0.1 again"), &error)
-                    .hint("end the program that listens there, or start with another --data"));
+                return Err(CommandError::caused_by(format!("cannot reuse port {port} on 127.0.0.1"), &error)
+                    .hint("stop the process that listens on it, or start with another --data"));
             }
             Err(_) => std::thread::sleep(RETRY_DELAY),
         }

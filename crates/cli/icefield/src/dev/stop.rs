@@ -19,7 +19,7 @@ pub(crate) fn stop(data: Option<PathBuf>) -> Result<u8, CommandError> {
         Some(data) => {
             let layout = Layout::new(existing_directory(&data)?);
             if layout.read_running().is_none() {
-                return Err(CommandError::new(format!("{} holds no dev cluster", layout.root().display())));
+                return Err(CommandError::new(format!("no dev cluster found in {}", layout.root().display())));
             }
             layout
         }
@@ -31,7 +31,7 @@ pub(crate) fn stop(data: Option<PathBuf>) -> Result<u8, CommandError> {
                 for kept in registry.layouts().iter().filter(|layout| is_kept(layout)) {
                     let data = kept.root().display();
                     output::line(&format!(
-                        "one was killed and may have left replicas: icefield dev --stop --data {data}"
+                        "a killed dev cluster may have left replicas running; clean up with: icefield dev --stop --data {data}"
                     ))?;
                 }
                 return Ok(0);
@@ -42,23 +42,23 @@ pub(crate) fn stop(data: Option<PathBuf>) -> Result<u8, CommandError> {
         end(&layout)?;
     }
     clear(&registry, &layout);
-    output::line("the dev cluster has ended")?;
+    output::line("stopped the dev cluster")?;
     Ok(0)
 }
 
 /// Ends the process that has locked the data directory, and waits until it is gone.
 fn end(layout: &Layout) -> Result<(), CommandError> {
-    let fail = |error: &dyn std::error::Error| CommandError::caused_by("cannot end the dev cluster", error);
+    let fail = |error: &dyn std::error::Error| CommandError::caused_by("cannot stop the dev cluster", error);
     let running = layout.read_running();
     let pid = running
         .and_then(|running| Pid::from_raw(running.pid.cast_signed()))
-        .ok_or_else(|| CommandError::new(format!("{} does not say which process runs", layout.root().display())))?;
+        .ok_or_else(|| CommandError::new(format!("no PID recorded in {}", layout.root().display())))?;
     let process = pidfd_open(pid, PidfdFlags::empty()).map_err(|error| fail(&error))?;
     pidfd_send_signal(&process, Signal::TERM).map_err(|error| fail(&error))?;
     // A pidfd is readable once its process has ended.
     let ended = poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&TIMEOUT)).map_err(|error| fail(&error))?;
     if ended == 0 {
-        return Err(CommandError::new("the dev cluster does not end").hint(format!("kill -9 {}", pid.as_raw_nonzero())));
+        return Err(CommandError::new("timed out waiting for the dev cluster to stop").hint(format!("kill -9 {}", pid.as_raw_nonzero())));
     }
     Ok(())
 }
@@ -97,7 +97,7 @@ pub(super) fn remove_leftovers(registry: &Registry, layout: &Layout, is_temporar
 pub(super) fn kill_replicas(nodes: &[PathBuf]) {
     for node in nodes {
         if let Err(error) = icefield_agent::kill_all(node) {
-            output::report(&CommandError::caused_by("some replicas may be left", &error));
+            output::report(&CommandError::caused_by("some replicas may still be running", &error));
         }
     }
 }

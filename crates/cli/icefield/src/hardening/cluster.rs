@@ -45,9 +45,9 @@ fn token_expiry(tokens: &[UserTokenStatus]) -> Finding {
     let non_expiring = tokens.iter().filter(|token| token.secrets.iter().any(|(_, expires)| expires.is_none()));
     Finding::new(
         "3.1",
-        "Every person's token ends",
+        "Every user token expires",
         Outcome::Fail,
-        non_expiring.map(|token| format!("the token of {} ({}) has no end", token.name, token.role)).collect(),
+        non_expiring.map(|token| format!("the token of {} ({}) never expires", token.name, token.role)).collect(),
         "icefield auth token rotate NAME",
     )
 }
@@ -61,7 +61,7 @@ fn join_tokens(tokens: &[JoinTokenStatus], now: Timestamp) -> Finding {
     };
     Finding::new(
         "3.2",
-        "No unused join token is good for days",
+        "No unused join token is long-lived",
         Outcome::Warn,
         tokens.iter().filter(is_long_lived).map(line).collect(),
         "icefield auth join-token revoke ID",
@@ -73,53 +73,53 @@ fn quotas(spec: Option<&Spec>) -> Finding {
     let unbounded = namespaces.filter(|(_, quota)| quota.cpu.is_none() || quota.memory.is_none());
     Finding::new(
         "3.3",
-        "Every namespace has a limit of CPU and memory",
+        "Every namespace has a CPU and memory quota",
         Outcome::Warn,
-        unbounded.map(|(name, _)| format!("the namespace {name} can take all that the nodes have")).collect(),
+        unbounded.map(|(name, _)| format!("the namespace {name} can use all node capacity")).collect(),
         "namespace(NAME, cpu = …, memory = …)",
     )
 }
 
 /// The audit log has an entry for each backup, and for each key that was written with one.
 fn backups(facts: &ClusterFacts, now: Timestamp) -> Finding {
-    const TITLE: &str = "There is a recent backup, and the key to its secrets";
+    const TITLE: &str = "A recent backup and its decryption key exist";
     let last = |operation: &str| {
         let mut done = facts.audit.iter().rev().filter(|entry| !entry.facts.outcome.starts_with("refused"));
         done.find(|entry| entry.facts.operation == operation).map(|entry| entry.facts.at)
     };
     let mut details = Vec::new();
     match last("backup") {
-        None => details.push("the audit log knows of no backup".to_owned()),
-        Some(at) if at + DAY * 7 < now => details.push(format!("the last one is {} days old", days(now - at))),
+        None => details.push("the audit log records no backup".to_owned()),
+        Some(at) if at + DAY * 7 < now => details.push(format!("the last backup is {} days old", days(now - at))),
         Some(at) if last("ca-rotate").is_some_and(|rotated| at < rotated) => {
-            details.push("the last one would bring back an authority that was rotated since".to_owned());
+            details.push("the last backup would restore a CA that has since been rotated".to_owned());
         }
         Some(_) => {}
     }
     if facts.secrets > 0 && last("backup-key").is_none() {
-        details.push("no key was ever written, so the secrets of a backup cannot be opened".to_owned());
+        details.push("no backup key was ever exported, so secrets cannot be restored".to_owned());
     }
     Finding::new(
         "3.4",
         TITLE,
         Outcome::Warn,
         details,
-        "icefield cluster backup FILE --key-out ELSEWHERE, each day with new names",
+        "run icefield cluster backup FILE --key-out ELSEWHERE daily, with new file names",
     )
 }
 
 fn authorities(status: &CaStatus, now: Timestamp) -> Finding {
     let ends = status.authorities.iter().filter(|authority| authority.signs && authority.expires < now + DAY * 90);
     let mut details: Vec<String> =
-        ends.map(|one| format!("{} ends in {} days", one.fingerprint, days(one.expires - now))).collect();
-    let waits = status.waits_for.iter().map(|identity| format!("a rotation waits for {identity}"));
+        ends.map(|one| format!("{} expires in {} days", one.fingerprint, days(one.expires - now))).collect();
+    let waits = status.waits_for.iter().map(|identity| format!("a CA rotation is waiting for {identity}"));
     details.extend(waits);
     Finding::new(
         "3.5",
-        "The authority is good for months, and no rotation is stuck",
+        "The CA is not close to expiry, and no rotation is stuck",
         Outcome::Warn,
         details,
-        "icefield auth ca status shows more; icefield auth ca rotate makes a new authority",
+        "see icefield auth ca status; create a new CA with icefield auth ca rotate",
     )
 }
 
@@ -130,10 +130,10 @@ fn root_services(spec: Option<&Spec>) -> Finding {
     let root = services.chain(jobs).filter(|(_, unit)| is_root(unit));
     Finding::new(
         "3.6",
-        "No service is root",
+        "No service runs as root",
         Outcome::Warn,
         root.map(|(name, _)| format!("{name} can read and change everything on its nodes")).collect(),
-        "leave out user = \"root\", or name a user that has just what it needs",
+        "remove user = \"root\", or use a least-privilege user",
     )
 }
 

@@ -52,17 +52,17 @@ impl Exposure {
         [
             Finding::new(
                 "2.7",
-                "A firewall closes the ports of replicas to the outside",
+                "A firewall blocks external access to replica ports",
                 Outcome::Fail,
                 self.managed_ports.clone().err().into_iter().collect(),
                 "install nftables, and start the agent with --manage-host, as `icefield install` does",
             ),
             Finding::new(
                 "2.8",
-                "No other TCP port is open to the outside but SSH, the cluster's and public ones",
+                "Only SSH, cluster and public TCP ports are exposed",
                 Outcome::Warn,
                 open.collect(),
-                "make those programs listen on loopback, or close their ports in the machine's own firewall",
+                "bind those processes to loopback, or block their ports in the host firewall",
             ),
         ]
     }

@@ -19,8 +19,8 @@ pub(crate) fn check(programs: &[Daemon], also: &[PathBuf], login: Option<&Path>)
     directories.dedup();
     if directories.is_empty() {
         let reason =
-            "no server, agent or cache of Icefield was seen here; run this as root, or name its directory with --data";
-        return vec![Finding::skipped("1", "Files with keys are closed to others", reason), login_file(login)];
+            "no Icefield server, agent or cache found; run this as root, or pass its directory with --data";
+        return vec![Finding::skipped("1", "Key files are private", reason), login_file(login)];
     }
     vec![
         data_directories(&directories),
@@ -39,7 +39,7 @@ fn data_directories(directories: &[PathBuf]) -> Finding {
     };
     Finding::new(
         "1.1",
-        "Data directories are closed to other users",
+        "Data directories are private",
         Outcome::Fail,
         directories.iter().filter_map(is_open).collect(),
         "chmod go-rw DIRECTORY",
@@ -51,11 +51,11 @@ fn keys(directories: &[PathBuf]) -> Finding {
     for directory in directories {
         for (path, metadata) in files(directory) {
             if metadata.permissions().mode() & NON_OWNER_BITS != 0 && holds_keys(&path) {
-                open.push(format!("{} is readable for others ({})", path.display(), mode(&path)));
+                open.push(format!("{} is readable by others ({})", path.display(), mode(&path)));
             }
         }
     }
-    Finding::new("1.2", "Keys are readable by their owner alone", Outcome::Fail, open, "chmod 600 FILE")
+    Finding::new("1.2", "Keys are readable only by their owner", Outcome::Fail, open, "chmod 600 FILE")
 }
 
 /// Returns true for files with private keys, or with state that is just as secret.
@@ -69,9 +69,9 @@ fn admin_token(directories: &[PathBuf]) -> Finding {
     let left = directories.iter().map(|directory| directory.join("admin-token")).filter(|path| path.exists());
     Finding::new(
         "1.3",
-        "The first admin's token is not left on its server",
+        "The initial admin token was removed from its server",
         Outcome::Warn,
-        left.map(|path| format!("{} is still there", path.display())).collect(),
+        left.map(|path| format!("{} still exists", path.display())).collect(),
         "log in with it (icefield login URL < FILE), then delete the file",
     )
 }
@@ -80,10 +80,10 @@ fn tokens_on_command_lines(programs: &[Daemon]) -> Finding {
     let given = |program: &&Daemon| program.arguments.iter().any(|word| word.contains("icefield-join."));
     Finding::new(
         "1.4",
-        "No token stands on a command line, where everybody can read it",
+        "No token is exposed on a command line",
         Outcome::Fail,
-        programs.iter().filter(given).map(|program| format!("{} was given one", program.name())).collect(),
-        "write @FILE instead; the program needs no token once it has joined",
+        programs.iter().filter(given).map(|program| format!("{} has a token in its arguments", program.name())).collect(),
+        "use @FILE instead; no token is needed after joining",
     )
 }
 
@@ -93,12 +93,12 @@ fn token_files(programs: &[Daemon]) -> Finding {
         let option = if program.role == Role::Server { "--token" } else { "--join" };
         let named = program.option(option).filter_map(|value| value.strip_prefix('@')).map(PathBuf::from);
         let exposed = |path: &PathBuf| fs::metadata(path).is_ok_and(|data| data.permissions().mode() & NON_OWNER_BITS != 0);
-        let line = |path: PathBuf| format!("{} is readable for others ({})", path.display(), mode(&path));
+        let line = |path: PathBuf| format!("{} is readable by others ({})", path.display(), mode(&path));
         open.extend(named.filter(exposed).map(line));
     }
     Finding::new(
         "1.5",
-        "Files with tokens are readable by their owner alone",
+        "Token files are readable only by their owner",
         Outcome::Fail,
         open,
         "chmod 600 FILE, or delete it: a join token is needed once",
@@ -106,13 +106,13 @@ fn token_files(programs: &[Daemon]) -> Finding {
 }
 
 fn login_file(login: Option<&Path>) -> Finding {
-    const TITLE: &str = "Your login is readable by you alone";
+    const TITLE: &str = "Your login file is readable only by you";
     let Some(path) = login.filter(|path| path.exists()) else {
         return Finding::skipped("1.6", TITLE, "this user is not logged in");
     };
     let own = rustix::process::geteuid().as_raw();
     let wrong = fs::metadata(path).is_ok_and(|data| data.permissions().mode() & NON_OWNER_BITS != 0 || data.uid() != own);
-    let details = wrong.then(|| format!("{} is readable for others ({})", path.display(), mode(path)));
+    let details = wrong.then(|| format!("{} is readable by others ({})", path.display(), mode(path)));
     Finding::new("1.6", TITLE, Outcome::Fail, details.into_iter().collect(), "chmod 600 FILE")
 }
 

@@ -125,7 +125,7 @@ impl Daemon {
 
     /// Returns its name for findings.
     pub(crate) fn name(&self) -> String {
-        format!("the {} with process id {}", self.role.name(), self.pid)
+        format!("the {} with PID {}", self.role.name(), self.pid)
     }
 }
 

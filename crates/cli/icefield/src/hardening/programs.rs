@@ -9,8 +9,8 @@ use super::{Finding, Outcome, Daemon};
 pub(crate) fn check(programs: &[Daemon]) -> Vec<Finding> {
     if programs.is_empty() {
         let reason =
-            "no server, agent or cache of Icefield runs here, or this user may not look at them (run it as root)";
-        return vec![Finding::skipped("2", "The programs of this machine are confined", reason)];
+            "no Icefield server, agent or cache is running, or this user cannot inspect them (run as root)";
+        return vec![Finding::skipped("2", "Icefield's daemons on this machine are confined", reason)];
     }
     let servers = || programs.iter().filter(|program| program.role != Role::Agent);
     let named = |wrong: Vec<&Daemon>, what: &str| {
@@ -19,16 +19,16 @@ pub(crate) fn check(programs: &[Daemon]) -> Vec<Finding> {
     vec![
         Finding::new(
             "2.1",
-            "Servers and caches have no powers of root's",
+            "Servers and caches run unprivileged",
             Outcome::Warn,
             named(servers().filter(|program| program.privileged).collect(), "has privileges"),
             "CapabilityBoundingSet= in its unit, or User= if the data directory belongs to that user",
         ),
         Finding::new(
             "2.2",
-            "No crash writes keys to a disk",
+            "Core dumps, which contain keys, are disabled",
             Outcome::Fail,
-            named(programs.iter().filter(|program| program.dumps_core).collect(), "may dump its memory"),
+            named(programs.iter().filter(|program| program.dumps_core).collect(), "may dump core"),
             "LimitCORE=0 in its unit",
         ),
         Finding::new(
@@ -37,28 +37,28 @@ pub(crate) fn check(programs: &[Daemon]) -> Vec<Finding> {
             Outcome::Warn,
             named(
                 servers().filter(|program| !(program.no_new_privileges && program.system_is_read_only)).collect(),
-                "has the system's files mounted for writing, or could gain privileges",
+                "has system directories mounted read-write, or could gain privileges",
             ),
-            "NoNewPrivileges=yes, ProtectSystem=strict and ReadWritePaths=DIRECTORY in its unit, as nix/module.nix has it",
+            "NoNewPrivileges=yes, ProtectSystem=strict and ReadWritePaths=DIRECTORY in its unit, as in nix/module.nix",
         ),
         listeners(programs),
         Finding::new(
             "2.5",
-            "No service may be root on this node",
+            "No service may run as root on this node",
             Outcome::Warn,
-            named(programs.iter().filter(|program| allows_root(program)).collect(), "lets services be root"),
-            "leave out --allow-user root, or name another user",
+            named(programs.iter().filter(|program| allows_root(program)).collect(), "allows services to run as root"),
+            "remove --allow-user root, or allow another user",
         ),
         Finding::new(
             "2.6",
-            "Servers are told to send the audit log elsewhere",
+            "Servers forward the audit log to an external sink",
             Outcome::Warn,
             named(
                 programs
                     .iter()
                     .filter(|one| one.role == Role::Server && one.option("--audit-to").next().is_none())
                     .collect(),
-                "keeps it in its own directory alone",
+                "only stores the audit log locally",
             ),
             "icefield server … --audit-to SINK",
         ),
@@ -80,7 +80,7 @@ fn listeners(programs: &[Daemon]) -> Finding {
         "Servers and agents listen on one address, not on every interface",
         Outcome::Warn,
         details.collect(),
-        "name the address in --listen",
+        "pass a specific address to --listen",
     )
 }
 

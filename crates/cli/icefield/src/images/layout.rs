@@ -30,7 +30,7 @@ pub(super) fn read_archive(store: &ImageStore<'_>, archive: &Path) -> Result<Sto
     let read = || {
         let found = fs::metadata(archive)?;
         if !found.is_file() {
-            return Err(io::Error::other("it is no file"));
+            return Err(io::Error::other("not a regular file"));
         }
         store.image(&(archive, found.ino(), found.len(), found.ctime(), found.ctime_nsec()), || {
             let directory = store.scratch()?;
@@ -38,7 +38,7 @@ pub(super) fn read_archive(store: &ImageStore<'_>, archive: &Path) -> Result<Sto
             match (directory.path().join("index.json").exists(), directory.path().join("manifest.json").exists()) {
                 (true, _) => read_layout(store, directory.path()),
                 (false, true) => read_docker(store, directory.path()),
-                (false, false) => Err(io::Error::other("it has no image; `podman save` or `docker save` writes one")),
+                (false, false) => Err(io::Error::other("the archive contains no image; create one with `podman save` or `docker save`")),
             }
         })
     };
@@ -60,13 +60,13 @@ fn named_by_content(image: StoredImage) -> StoredImage {
 fn read_docker(store: &ImageStore<'_>, directory: &Path) -> io::Result<StoredImage> {
     let images: Vec<DockerImage> = serde_json::from_slice(&read_document(&directory.join("manifest.json"))?)?;
     let image = images.first().filter(|image| image.layers.len() <= ImageFiles::MAX_LAYERS);
-    let image = image.ok_or_else(|| io::Error::other("it has no image, or one with too many layers"))?;
+    let image = image.ok_or_else(|| io::Error::other("the archive contains no image, or one with too many layers"))?;
     let file = |name: &str| match Path::new(name)
         .components()
         .all(|part| matches!(part, Component::Normal(_) | Component::CurDir))
     {
         true => Ok(directory.join(name)),
-        false => Err(io::Error::other(format!("it names {name:?}, which is outside of it"))),
+        false => Err(io::Error::other(format!("the path {name:?} points outside the archive"))),
     };
     let pack = |name: &String| store.blob(None, |to| fs::hard_link(file(name)?, to));
     let mut systems = BTreeMap::new();
@@ -88,7 +88,7 @@ pub(super) fn read_document(file: &Path) -> io::Result<Vec<u8>> {
 
 fn open(file: &Path) -> io::Result<File> {
     let name = file.file_name().unwrap_or_default().display();
-    File::open(file).map_err(|error| io::Error::other(format!("cannot read its part {name}: {error}")))
+    File::open(file).map_err(|error| io::Error::other(format!("cannot read the entry {name}: {error}")))
 }
 
 struct LayoutDirectory<'a>(&'a Path);

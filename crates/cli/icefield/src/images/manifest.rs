@@ -88,9 +88,9 @@ fn store_for(
 ) -> io::Result<Option<ImageFiles>> {
     let document = serde_json::from_slice(document);
     match document
-        .map_err(|_| io::Error::other("its manifest has neither the format of OCI nor Docker's second one"))?
+        .map_err(|_| io::Error::other("unsupported manifest format: expected OCI or Docker schema 2"))?
     {
-        Document::Index { .. } if depth >= MAX_INDEX_DEPTH => Err(io::Error::other("its indexes nest too deeply")),
+        Document::Index { .. } if depth >= MAX_INDEX_DEPTH => Err(io::Error::other("image indexes are nested too deeply")),
         Document::Index { manifests } => {
             let suits = |one: &&Descriptor| one.platform.as_ref().is_none_or(|platform| platform.suits(system));
             let Some(chosen) = manifests.iter().find(suits) else { return Ok(None) };
@@ -100,7 +100,7 @@ fn store_for(
             store_for(store, blobs, &inner, system, depth + 1)
         }
         Document::Manifest { layers, .. } if layers.len() > ImageFiles::MAX_LAYERS => {
-            Err(io::Error::other(format!("it has more than {} layers", ImageFiles::MAX_LAYERS)))
+            Err(io::Error::other(format!("the image has more than {} layers", ImageFiles::MAX_LAYERS)))
         }
         Document::Manifest { config, layers } => {
             check(&config, MAX_DOCUMENT_SIZE)?;
@@ -122,18 +122,18 @@ fn store_for(
 pub(super) fn suits(config: &Path, system: &str) -> io::Result<bool> {
     let text = super::layout::read_document(config)?;
     let platform = serde_json::from_slice::<ImagePlatform>(&text);
-    Ok(platform.map_err(|_| io::Error::other("it is no image of a container"))?.suits(system))
+    Ok(platform.map_err(|_| io::Error::other("not a container image"))?.suits(system))
 }
 
 /// Checks that a digest can be a part of a path, and that the size is at most `largest`.
 fn check(descriptor: &Descriptor, largest: u64) -> io::Result<()> {
     if !ImageReference::is_digest(&descriptor.digest) {
-        return Err(io::Error::other("its manifest has a digest that is not one of SHA-256"));
+        return Err(io::Error::other("the manifest has a digest that is not SHA-256"));
     }
     match descriptor.size <= largest {
         true => Ok(()),
         false => Err(io::Error::other(format!(
-            "its part {} has {} MiB, and the most is {} MiB",
+            "blob {} is {} MiB, which exceeds the limit of {} MiB",
             descriptor.digest,
             descriptor.size >> 20,
             largest >> 20
@@ -145,6 +145,6 @@ fn check(descriptor: &Descriptor, largest: u64) -> io::Result<()> {
 pub(super) fn verify(digest: &str, found: Hash) -> io::Result<()> {
     match digest_of(found) {
         found if found == digest => Ok(()),
-        found => Err(io::Error::other(format!("what was sent as {digest} has the digest {found}"))),
+        found => Err(io::Error::other(format!("digest mismatch: expected {digest}, got {found}"))),
     }
 }

@@ -65,14 +65,14 @@ pub(super) fn take_local(
     let id =
         run(Command::new("podman").args(["--log-level=error", "image", "inspect", "--format={{.Id}}", name]), sources);
     id.and_then(|id| export(store, &id, sources))
-        .map_err(|error| failure(format!("cannot take {name} from Podman"), &error))
+        .map_err(|error| failure(format!("cannot export {name} from Podman"), &error))
 }
 
 fn failure(message: String, error: &io::Error) -> CommandError {
     let text = error.to_string();
     let failure = text.lines().fold(CommandError::new(message), |failure, line| failure.cause(line.to_owned()));
     match text.contains("short-name") {
-        true => failure.hint("write whole names after FROM, such as docker.io/library/python:3"),
+        true => failure.hint("use fully qualified image names in FROM, such as docker.io/library/python:3"),
         false => failure,
     }
 }
@@ -118,7 +118,7 @@ fn run(command: &mut Command, sources: &ImageSources<'_>) -> io::Result<String> 
         }
         if started.elapsed() > sources.timeout || sources.listener.stop().load(Ordering::Relaxed) {
             let _ = child.kill();
-            last.push_back("it was ended; --build-timeout gives it more time".into());
+            last.push_back("the build was terminated; raise --build-timeout if it needs more time".into());
             break;
         }
     }

@@ -108,7 +108,7 @@ impl<'a> ImageStore<'a> {
     pub(super) fn whole(&self, digest: String, systems: BTreeMap<String, ImageFiles>) -> io::Result<StoredImage> {
         if systems.is_empty() && !self.systems.is_empty() {
             let wanted: Vec<&str> = self.systems.iter().map(String::as_str).collect();
-            return Err(io::Error::other(format!("it is not made for the nodes, which are {}", wanted.join(" and "))));
+            return Err(io::Error::other(format!("the image is not available for the nodes' platform: {}", wanted.join(" and "))));
         }
         Ok(StoredImage { digest, systems })
     }

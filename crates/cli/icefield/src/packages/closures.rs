@@ -54,7 +54,7 @@ pub(crate) async fn publish(
     report: &dyn Fn(&str),
 ) -> Result<(), CommandError> {
     for root in closures_of(spec) {
-        let failed = |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot send {root}"), error);
+        let failed = |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot upload {root}"), error);
         let is_system = spec.bases.values().any(|base| base.system.as_ref() == Some(root));
         let Some(manifest) = local_manifest(nix, root, is_system).map_err(|error| failed(&error))? else { continue };
         let mut missing = client.call(PublishClosure, [], &manifest).await?.missing;
@@ -80,8 +80,8 @@ pub(crate) async fn publish(
         };
         stream::iter(missing.iter().map(Ok)).try_for_each_concurrent(CONCURRENT_UPLOADS, |path| send(path)).await?;
         if let Some(path) = client.call(PublishClosure, [], &manifest).await?.missing.first() {
-            return Err(CommandError::new(format!("{path} was sent, but the cluster still lacks it"))
-                .hint("apply again; `nix store verify` shows whether the path is damaged here"));
+            return Err(CommandError::new(format!("{path} was uploaded, but is still missing from the cluster"))
+                .hint("apply again; `nix store verify` shows whether the local path is corrupt"));
         }
     }
     Ok(())

@@ -21,7 +21,7 @@ pub(super) fn pack(
     let directory = base.join(path);
     watched.push(directory.clone());
     let failed = |error: &dyn std::error::Error| {
-        CommandError::caused_by(format!("the files in {} cannot be packed", directory.display()), error)
+        CommandError::caused_by(format!("cannot pack the files in {}", directory.display()), error)
     };
     let selection = FileSelection::new(exclude)?;
     // Links further down are packed as links.
@@ -35,7 +35,7 @@ pub(super) fn pack(
     };
     packages
         .pack(&top, &mut is_wanted)
-        .map_err(|error| failed(&error).hint("exclude = [\"NAME\"] leaves something out"))
+        .map_err(|error| failed(&error).hint("skip files with exclude = [\"NAME\"]"))
 }
 
 /// Packs the single file `path` below `base`.
@@ -48,12 +48,12 @@ pub(super) fn pack_file(
     watched.push(base.join(path));
     let file = within(base, path)?;
     if !file.is_file() {
-        return Err(CommandError::new(format!("{} is no file", file.display()))
-            .hint(format!("for a directory, write directory({path:?})")));
+        return Err(CommandError::new(format!("{} is not a file", file.display()))
+            .hint(format!("for a directory, use directory({path:?})")));
     }
     let directory = file.parent().unwrap_or(&file);
     let packed = packages.pack(directory, &mut |entry| entry == file);
-    packed.map_err(|error| CommandError::caused_by(format!("{} cannot be packed", file.display()), &error))
+    packed.map_err(|error| CommandError::caused_by(format!("cannot pack {}", file.display()), &error))
 }
 
 /// Returns the real path of `path` below `base`. The project may be a stranger's, whose link would ship this user's own files.
@@ -65,7 +65,7 @@ pub(crate) fn within(base: &Path, path: &str) -> Result<PathBuf, CommandError> {
     let project = real(base.join("."))?;
     let found = real(base.join(path))?;
     if !found.starts_with(&project) {
-        let message = format!("a symbolic link leads from {path} out of the directory {}", project.display());
+        let message = format!("{path} resolves through a symlink to outside the directory {}", project.display());
         return Err(CommandError::new(message).hint("copy the files into that directory"));
     }
     Ok(found)
@@ -86,8 +86,8 @@ impl FileSelection {
         for text in DEFAULT_EXCLUDES.into_iter().chain(exclude.iter().map(String::as_str)) {
             let whole = text.trim_end_matches('/');
             let pattern = Pattern::new(whole.trim_start_matches('/')).map_err(|error| {
-                CommandError::caused_by(format!("{text:?} is not a pattern of files to leave out"), &error)
-                    .hint("write a name or a path; * and ? stand for other characters")
+                CommandError::caused_by(format!("invalid exclude pattern {text:?}"), &error)
+                    .hint("expected a name or a path, with * and ? as wildcards")
             })?;
             if whole.contains('/') { paths.push(pattern) } else { names.push(pattern) }
         }

@@ -21,7 +21,7 @@ const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(1800);
 /// has packed it.
 pub(super) fn pack(packages: &Packages, url: &str, sha256: Option<&str>) -> Result<StorePath, CommandError> {
     let failed =
-        |error: &dyn std::error::Error| CommandError::caused_by(format!("the files of {url} cannot be packed"), error);
+        |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot pack the files from {url}"), error);
     let declared = sha256.map(parse).transpose()?;
     // The record of a hash names the package that was made of the file.
     let records = home()?.join("packages/downloads");
@@ -41,9 +41,9 @@ pub(super) fn pack(packages: &Packages, url: &str, sha256: Option<&str>) -> Resu
     match declared {
         Some(declared) if declared == hash => {}
         Some(declared) => {
-            return Err(CommandError::new(format!("{url} is another file than declared"))
-                .cause(format!("declared: sha256 = \"{}\"", declared.hex()))
-                .cause(format!("it has:   sha256 = \"{}\"", hash.hex()))
+            return Err(CommandError::new(format!("hash mismatch for {url}"))
+                .cause(format!("expected: sha256 = \"{}\"", declared.hex()))
+                .cause(format!("got:      sha256 = \"{}\"", hash.hex()))
                 .hint("find out why it has changed before you declare the new hash"));
         }
         None => {
@@ -76,7 +76,7 @@ async fn download(url: &str, to: &Path) -> Result<(), CommandError> {
     let options = HttpOptions { redirects: true, connect: READ_TIMEOUT, ..HttpOptions::default() };
     let http = if url.starts_with("http://") { Http::new(options, None) } else { connect::public_http(options)? };
     let load = async {
-        let late = || CommandError::new(format!("{url} sends nothing for {} seconds", READ_TIMEOUT.as_secs()));
+        let late = || CommandError::new(format!("download of {url} stalled for {} seconds", READ_TIMEOUT.as_secs()));
         let answer = timeout(READ_TIMEOUT, http.client().get(url).send()).await.map_err(|_| late())?;
         let mut answer =
             answer.and_then(|answer| answer.error_for_status()).map_err(|error| failed(&error.without_url()))?;
@@ -88,14 +88,14 @@ async fn download(url: &str, to: &Path) -> Result<(), CommandError> {
             size += piece.len() as u64;
             if size > MAX_PACKAGE_SIZE {
                 let most = MAX_PACKAGE_SIZE >> 20;
-                return Err(CommandError::new(format!("{url} has more than {most} MiB, the most for a package")));
+                return Err(CommandError::new(format!("{url} exceeds the package size limit of {most} MiB")));
             }
             file.write_all(&piece)?;
         }
         file.flush()?;
         Ok(())
     };
-    let late = || CommandError::new(format!("{url} is not here after {} minutes", DOWNLOAD_TIMEOUT.as_secs() / 60));
+    let late = || CommandError::new(format!("download of {url} timed out after {} minutes", DOWNLOAD_TIMEOUT.as_secs() / 60));
     timeout(DOWNLOAD_TIMEOUT, load).await.unwrap_or_else(|_| Err(late()))
 }
 

@@ -25,7 +25,7 @@ const RETENTION: Duration = Duration::from_secs(3600);
 /// Opens the packages that this user's commands have packed.
 pub fn open() -> Result<Packages, CommandError> {
     let directory = home()?.join("packages");
-    Packages::open(directory).map_err(|error| CommandError::caused_by("the files of programs cannot be packed", &error))
+    Packages::open(directory).map_err(|error| CommandError::caused_by("cannot open the local package store", &error))
 }
 
 /// Packs the directories and downloads that `spec` names, and replaces them by the paths of their contents. `directory` is that of the
@@ -56,7 +56,7 @@ pub(crate) fn pack(spec: &mut Spec, directory: &Path) -> Result<Vec<PathBuf>, Bu
                 };
                 let path = packed.and_then(|path| path_in_cluster(&path));
                 let path = path.map_err(|error| {
-                    let error = error.cause(format!("{name} comes with these files"));
+                    let error = error.cause(format!("required by {name}"));
                     BuildFailure { error, watched: watched.clone() }
                 })?;
                 known.push(((*package).clone(), path.clone()));
@@ -82,7 +82,7 @@ pub fn pack_directory(directory: &Path) -> Result<Package, CommandError> {
 
 fn path_in_cluster(path: &icefield_cache::StorePath) -> Result<StorePath, CommandError> {
     let path = StoreDir::packages().join(path).parse::<StorePath>();
-    path.map_err(|error| CommandError::caused_by("the files cannot be named", &error))
+    path.map_err(|error| CommandError::caused_by("cannot compute the package's store path", &error))
 }
 
 /// Deletes the packages that have not been used lately. What stays is deleted another time.

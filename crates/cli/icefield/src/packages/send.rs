@@ -55,7 +55,7 @@ pub(crate) async fn send_from(
     for path in paths {
         let name = path.base_name();
         let unreadable = |error: io::Error| {
-            SendError::Other(CommandError::caused_by(format!("the package {} cannot be read", path.short()), &error))
+            SendError::Other(CommandError::caused_by(format!("cannot read package {}", path.short()), &error))
         };
         let parsed = name.parse().map_err(|error| unreadable(io::Error::other(error)))?;
         // Without it, the package was sent before, maybe by somebody else. If not, the servers say so.
@@ -89,8 +89,8 @@ async fn send_one(
             continue;
         }
         if complete.get_or_insert_with(Instant::now).elapsed() > REPLICATION_TIMEOUT {
-            let message = format!("the package {} was sent, but most servers do not get it", path.short());
-            let error = CommandError::new(message).hint("`icefield cluster member list` shows which servers answer");
+            let message = format!("package {} was uploaded, but not replicated to a quorum of servers", path.short());
+            let error = CommandError::new(message).hint("`icefield cluster member list` shows which servers are reachable");
             return Err(SendError::Other(error));
         }
         part = Bytes::new();

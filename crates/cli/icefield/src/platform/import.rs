@@ -39,7 +39,7 @@ impl ManifestImport<'_> {
             return Ok(Some(Platform::Kubernetes));
         }
         if source.join("Chart.yaml").exists() {
-            return Err(CommandError::new("a chart must be rendered first")
+            return Err(CommandError::new("a Helm chart must be rendered first")
                 .hint(format!("helm template {} | icefield import -", source.display())));
         }
         if source.is_dir() && (source.join("flake.nix").exists() || find_compose_file(source).is_some()) {
@@ -72,7 +72,7 @@ fn is_manifest(text: &str) -> bool {
 
 fn read(from: impl Read, most: usize) -> io::Result<String> {
     let text = io::read_to_string(from.take(most as u64 + 1))?;
-    if text.len() > most { Err(io::Error::other(format!("it has more than {MAX_INPUT_SIZE} bytes"))) } else { Ok(text) }
+    if text.len() > most { Err(io::Error::other(format!("the input exceeds {MAX_INPUT_SIZE} bytes"))) } else { Ok(text) }
 }
 
 /// Reads the manifests in a file, or below a directory in the order of their paths.

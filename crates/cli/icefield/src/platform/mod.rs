@@ -158,7 +158,7 @@ pub async fn follow(
     const POLL_INTERVAL: Duration = Duration::from_millis(250);
     let mut live = LiveText::new(Term::stdout());
     let mut pause = Duration::ZERO;
-    let goal = if is_undo { "it is back" } else { AS_DECLARED };
+    let goal = if is_undo { "rollback complete" } else { AS_DECLARED };
     let next = async |_| {
         tokio::time::sleep(pause).await;
         let start = std::time::Instant::now();
@@ -186,5 +186,5 @@ pub enum RolloutRequest {
 
 /// Returns the error for something that works only on Icefield's own cluster.
 pub fn unsupported(what: &str, platform: Platform) -> CommandError {
-    CommandError::new(format!("{what} does not work --on {}", platform.name()))
+    CommandError::new(format!("{what} is not supported with --on {}", platform.name()))
 }

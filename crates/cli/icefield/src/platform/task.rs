@@ -121,7 +121,7 @@ pub fn run_forwarded(
         _ => {
             let name = platform.name();
             Err(CommandError::new(format!("this is not a command of icefield-{name}"))
-                .hint(format!("write it like `icefield apply --on {name}`; `icefield help {name}` lists the commands")))
+                .hint(format!("use the form `icefield apply --on {name}`; `icefield help {name}` lists the commands")))
         }
     }
 }

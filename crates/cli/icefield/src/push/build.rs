@@ -70,7 +70,7 @@ impl Pipeline<'_> {
         // Otherwise the name of another team's package or closure would be enough to run it, and so to read it.
         let received: BTreeSet<StorePath> = packages.into_iter().flatten().map(|(path, _)| path).collect();
         if let Some(foreign) = packages_of(&spec).into_iter().find(|path| !received.contains(path)) {
-            return Err(CommandError::new(format!("the package {} was not made from this commit", foreign.short())));
+            return Err(CommandError::new(format!("package {} was not built from this commit", foreign.short())));
         }
         if !is_tried {
             self.take_closures(&spec, &scratch.join(CLOSURES))?;
@@ -109,10 +109,10 @@ impl Pipeline<'_> {
             (Ok(answer), true) => Ok(answer),
             // The worker ends with an error, too, if its response is not read to the end.
             (Err(error), _) if error.kind() != io::ErrorKind::UnexpectedEof => {
-                Err(CommandError::caused_by("the result of the build cannot be used", &error))
+                Err(CommandError::caused_by("invalid build result", &error))
             }
-            _ if is_online => Err(CommandError::new("the build has failed")),
-            _ => Err(CommandError::new("the declaration cannot be used")),
+            _ if is_online => Err(CommandError::new("the build failed")),
+            _ => Err(CommandError::new("cannot evaluate the config")),
         }
     }
 
@@ -128,7 +128,7 @@ impl Pipeline<'_> {
             return Ok(());
         }
         if !systems.is_empty() && !self.session.wait(self.client.call(GetCaller, [], &()))?.namespaces.is_empty() {
-            return Err(CommandError::new("only a deployer of all namespaces can deploy systems"));
+            return Err(CommandError::new("only a cluster-wide deployer can deploy NixOS systems"));
         }
         let build = &self.build_settings.build;
         let own = build.nix.config();
@@ -137,7 +137,7 @@ impl Pipeline<'_> {
             "local?store={}&real={directory}/store&state={directory}/state&log={directory}/log",
             own.store_directory()
         );
-        let failed = |error| CommandError::caused_by("what was built cannot be taken over", &error);
+        let failed = |error| CommandError::caused_by("cannot import the build outputs", &error);
         let nix = Nix::find(NixConfig { store: Some(store), ..own.clone() }).map_err(failed)?;
         if !services.is_empty() {
             nix.import(&services, from).map_err(failed)?;

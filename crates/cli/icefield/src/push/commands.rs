@@ -88,7 +88,7 @@ fn status(session: &Session, only: Option<&StackName>) -> Result<(), CommandErro
     }
     match (shown.is_empty(), only) {
         (true, Some(name)) => Err(CommandError::new(format!("your namespaces have no stack {name}"))),
-        (true, None) => output::line("Nothing of yours runs yet; `git push` deploys a repository."),
+        (true, None) => output::line("You have no stacks yet; deploy a repository with `git push`."),
         (false, _) => output::print(&shown.into_values().collect::<Vec<_>>().join("\n")),
     }
 }
@@ -100,9 +100,9 @@ fn rollback(session: &Session, build_settings: &BuildSettings, name: &StackName)
         LockedRepository::enter(session, &name.repository, |ahead| say(&format!("… waiting for pushes: {ahead} ahead")))?;
     let releases = session.wait(session.client.call(GetReleases, [name], &()))?;
     let previous =
-        releases.previous().ok_or_else(|| CommandError::new(format!("{name} has no earlier release to go back to")))?;
+        releases.previous().ok_or_else(|| CommandError::new(format!("{name} has no earlier release to roll back to")))?;
     let commit = previous.commit.as_ref().map_or_else(String::new, |commit| format!(", commit {}", commit.short()));
-    say(&format!("going back to the release of {}{commit}", render::time(previous.entry.at, "%Y-%m-%d %H:%M:%S")));
+    say(&format!("rolling back to the release of {}{commit}", render::time(previous.entry.at, "%Y-%m-%d %H:%M:%S")));
     let request = withdrawal(&Stack::new(name.clone()), Some(previous), &previous.spec);
     let mut moving = kept.branch_of(name).map(|(branch, _)| branch.clone()).zip(previous.commit.as_ref());
     match &moving {
@@ -114,7 +114,7 @@ fn rollback(session: &Session, build_settings: &BuildSettings, name: &StackName)
     pipeline.roll_out(request, releases.releases.first(), Waiting { skips: false, promotes: true })?;
     if let Some((branch, commit)) = moving {
         kept.move_branch(&branch, Some(commit))?;
-        say(&format!("the branch {branch} is at {} again", commit.short()));
+        say(&format!("reset branch {branch} to {}", commit.short()));
     }
     Ok(())
 }

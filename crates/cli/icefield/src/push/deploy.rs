@@ -52,7 +52,7 @@ impl Pipeline<'_> {
         let releases = self.session.wait(self.client.call(GetReleases, [name], &()))?.releases;
         if branch.as_str() == "master" && releases.is_empty() {
             (self.say)(
-                "! this becomes an environment of its own; production is the branch main: `git push REMOTE master:main`",
+                "! this creates a separate environment; production is the branch main: `git push REMOTE master:main`",
             );
         }
         let mut variables = releases.first().map(|release| release.variables.clone()).unwrap_or_default();
@@ -75,11 +75,11 @@ impl Pipeline<'_> {
         let plan = self.plan(&request)?;
         let leaves_data = plan.changes.iter().any(|change| change.kind == "volume" && change.action == "orphan");
         let ends = !releases.is_empty() && request.spec.workloads().is_empty();
-        let danger = [(ends, "stops all of production"), (leaves_data, "orphans volumes of production")];
+        let danger = [(ends, "stops all of production"), (leaves_data, "orphans production volumes")];
         let danger = danger.into_iter().find(|(is_so, _)| *is_so && name.branch.is_none() && !options.confirm);
         match (danger, options.dry_run) {
             (Some((_, danger)), false) => {
-                Err(CommandError::new(format!("this {danger}; `git push -o confirm` does it")))
+                Err(CommandError::new(format!("this {danger}; use `git push -o confirm` to proceed")))
             }
             (danger, true) => {
                 let more =

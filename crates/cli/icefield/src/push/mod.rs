@@ -51,5 +51,5 @@ pub(crate) fn run(session: &Session, build_settings: &BuildSettings) -> Result<u
 
 fn open_packages(directory: &Path) -> Result<icefield_cache::Packages, CommandError> {
     icefield_cache::Packages::open(directory)
-        .map_err(|error| CommandError::caused_by("the files of programs cannot be stored", &error))
+        .map_err(|error| CommandError::caused_by("cannot open the package store", &error))
 }

@@ -49,10 +49,10 @@ impl Pipeline<'_> {
     pub(super) fn plan(&self, request: &ApplyRequest) -> Result<PlanReport, CommandError> {
         let report = self.session.wait(self.client.plan(request))?;
         let is_same = report.changes.is_empty() && report.unplaced.is_empty();
-        (self.say)(&if is_same { "nothing changes".into() } else { render::plan(&report) });
+        (self.say)(&if is_same { "no changes".into() } else { render::plan(&report) });
         match report.unplaced.is_empty() {
             true => Ok(report),
-            false => Err(CommandError::new("some replicas fit nowhere")),
+            false => Err(CommandError::new("some replicas are unschedulable")),
         }
     }
 
@@ -72,7 +72,7 @@ impl Pipeline<'_> {
         let request = ApplyRequest { allow_unplaced: false, ..request };
         let applied = self.session.wait(self.client.apply(&request))?;
         if waiting.skips {
-            (self.say)("applied; the cluster goes on by itself");
+            (self.say)("applied; the rollout continues in the background");
             return Ok(applied.version);
         }
         let Some(failure) = self.session.wait(self.follow(&request, &applied.report, applied.revision, waiting))?
@@ -82,10 +82,10 @@ impl Pipeline<'_> {
         if let Some(stack) = request.stack.as_ref()
             && !self.lease.is_lost()
         {
-            (self.say)(if before.is_some() { "going back to what ran before" } else { "removing it again" });
+            (self.say)(if before.is_some() { "rolling back to the previous release" } else { "removing the failed release" });
             let back = withdrawal(stack, before, &request.spec);
             let not_back = |error: CommandError| {
-                CommandError::new("the rollout has failed, and so has the way back")
+                CommandError::new("the rollout failed, and so did the rollback")
                     .code(FAILED)
                     .cause(error.lines().collect::<Vec<_>>().join("\n"))
             };
@@ -131,19 +131,19 @@ impl Pipeline<'_> {
                 Progress::Waiting(_) if start.elapsed() < ROLLOUT_TIMEOUT => {}
                 Progress::NeedsApproval(_) if waiting.promotes && self.promote(&status).await => {}
                 Progress::Waiting(lines) | Progress::NeedsApproval(lines) => {
-                    (self.say)(&format!("! it is in force, and goes on later:\n{}", shortened(lines).join("\n")));
+                    (self.say)(&format!("! applied, but the rollout is still pending:\n{}", shortened(lines).join("\n")));
                     return Ok(None);
                 }
                 Progress::Failed(reasons) => {
                     return Ok(Some(
                         shortened(reasons)
                             .into_iter()
-                            .fold(CommandError::new("the rollout has failed").code(FAILED), CommandError::cause),
+                            .fold(CommandError::new("the rollout failed").code(FAILED), CommandError::cause),
                     ));
                 }
                 Progress::Superseded => {
                     (self.say)(
-                        "! it is in force, and was changed since by other means, such as a new secret; `status` shows how it goes on",
+                        "! applied, then superseded by another change, such as a new secret; check progress with `status`",
                     );
                     return Ok(None);
                 }
@@ -154,8 +154,8 @@ impl Pipeline<'_> {
         let name = request.part().map_or_else(|| "the fleet".into(), ToString::to_string);
         let state = match &request.stack {
             _ if request.spec.workloads().is_empty() => "is stopped",
-            Some(stack) if stack.withdraws => "is back at its earlier release",
-            _ => "is as declared",
+            Some(stack) if stack.withdraws => "is rolled back",
+            _ => "is deployed",
         };
         (self.say)(&format!("✓ {name} {state}, after {:.1} s", start.elapsed().as_secs_f64()));
         addresses(&request.spec, &status).iter().for_each(|address| (self.say)(&format!("  {address}")));
@@ -168,7 +168,7 @@ impl Pipeline<'_> {
         for service in &status.services {
             // The others refuse it.
             if self.client.rollout(&service.name, RolloutAction::Promote).await.is_ok() {
-                (self.say)(&format!("confirmed the canary of {}", service.name));
+                (self.say)(&format!("promoted the canary of {}", service.name));
                 has_promoted = true;
             }
         }

@@ -89,7 +89,7 @@ impl Round<'_> {
         let before = std::mem::replace(&mut self.report.outcome, SyncOutcome::Unreachable);
         if let (Some(secret), None) = (&self.source.credentials, credentials) {
             return Err(CommandError::new(format!(
-                "there is no secret {secret} with the login; `icefield secret set` makes it"
+                "credentials secret {secret} not found; create it with `icefield secret set`"
             )));
         }
         let policy = session.wait(client.spec())?.map(|spec| spec.push_policy()).unwrap_or_default();
@@ -233,12 +233,12 @@ impl Round<'_> {
             changed.extend(edited);
         }
         if changed.is_empty() {
-            return Ok(Some("nothing is proposed for review: the file computes the values that would change".into()));
+            return Ok(Some("cannot propose changes for review: the affected values are computed, not literals".into()));
         }
         let commit = remote.propose(
             parent,
             &changed,
-            &format!("Declare what the cluster runs\n\n{}\n", lines.join("\n")),
+            &format!("Update the config to match the cluster\n\n{}\n", lines.join("\n")),
             branch,
         )?;
         Ok(Some(format!(
@@ -254,7 +254,7 @@ fn describe(change: &Edit) -> String {
     match change {
         Edit::Replicas { service, replicas } => format!("- {service} runs {replicas} replicas"),
         Edit::Auto { service, parameter, value, .. } => {
-            format!("- {service} needs {parameter} = {value}, by its last day")
+            format!("- {service} needs {parameter} = {value}, based on the last day's usage")
         }
         Edit::Digest { image, digest } => format!("- {image} is {digest}"),
     }

@@ -151,7 +151,7 @@ fn find_source(
             flake_machine(&name, branch.as_str(), policy)
         }
         Proposal::Application { found, starlark } => {
-            say(&format!("found {found} and no {ROOT_FILE}, so this one is used. Commit it to change it:"));
+            say(&format!("found {found} and no {ROOT_FILE}, so this generated one is used. Commit it to customize it:"));
             say(&format!("┈┈┈ {ROOT_FILE}\n{}\n┈┈┈", starlark.trim_end()));
             starlark
         }
@@ -167,7 +167,7 @@ fn customise(spec: &mut Spec, module: Option<&NixModule>) -> Result<(), CommandE
             // Its store is a compressed disk, in which paths cannot be renamed by their contents.
             if machine.vm.vmm == Vmm::Firecracker {
                 return Err(CommandError::new(
-                    "a NixOS guest that the cluster builds runs with QEMU, and not with Firecracker",
+                    "a NixOS guest built by the cluster requires QEMU; Firecracker is not supported",
                 ));
             }
             // With its path, it would import the tenant's files.
@@ -191,7 +191,7 @@ fn export_systems(spec: &Spec, build: &BuildOptions) -> Result<(), CommandError>
         return Ok(());
     }
     let exported = Nix::find(config).and_then(|nix| nix.export_unchanged(&built, &Path::new("/tmp").join(CLOSURES)));
-    exported.map_err(|error| CommandError::caused_by("the systems cannot be handed over", &error))
+    exported.map_err(|error| CommandError::caused_by("cannot export the NixOS systems", &error))
 }
 
 /// Gives the closures of a spec the names of their contents, and leaves them for the endpoint.
@@ -203,7 +203,7 @@ fn export_closures(spec: &mut Spec, build: &BuildOptions) -> Result<(), CommandE
     }
     let built: Vec<StorePath> = paths.iter().map(|path| StorePath::clone(path)).collect();
     let exported = Nix::find(build.nix.config()).and_then(|nix| nix.export(&built, &Path::new("/tmp").join(CLOSURES)));
-    let renamed = exported.map_err(|error| CommandError::caused_by("what was built cannot be handed over", &error))?;
+    let renamed = exported.map_err(|error| CommandError::caused_by("cannot export the build outputs", &error))?;
     paths.iter_mut().for_each(|path| **path = renamed.get(path).unwrap_or(path).clone());
     Ok(())
 }

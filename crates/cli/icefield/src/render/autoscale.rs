@@ -26,13 +26,13 @@ pub(crate) fn forecast(forecast: &Forecast) -> String {
     let mut text = format!("{service} has {} ({min} to {max}){need}{proposed}\n", count((*replicas).into(), "replica"));
     text.extend(forecast.blocker.map(|blocker| format!("{} {blocker}\n", style("!").yellow())));
     let rule =
-        if forecast.follows_trend { "brisk: adds replicas while the load rises, and keeps" } else { "plain: keeps" };
+        if forecast.follows_trend { "trend-following: adds replicas while the load rises, and keeps" } else { "reactive: keeps" };
     let forecasts = match forecast.forecasts {
-        ForecastUse::Used => format!("add replicas in time for a start of {start}"),
-        ForecastUse::Off => "none, because of learn = False".into(),
-        ForecastUse::NoPattern => "none, until two days were alike".into(),
+        ForecastUse::Used => format!("scale up early, for a startup time of {start}"),
+        ForecastUse::Off => "disabled by learn = False".into(),
+        ForecastUse::NoPattern => "none, until two days show a similar pattern".into(),
         ForecastUse::QuickStart => "not needed: replicas start faster than the load is measured".into(),
-        ForecastUse::Inaccurate => "not used, until they are right again".into(),
+        ForecastUse::Inaccurate => "suspended until they are accurate again".into(),
     };
     let errors = if *judged > 0 { format!("; {too_high} of {judged} were too high") } else { String::new() };
     text += &format!(
@@ -76,7 +76,7 @@ fn chart(Forecast { past, expected, autoscale, .. }: &Forecast) -> String {
     let width = past.len().saturating_sub(1);
     let last = expected.last().map(|part| time(part.at, "%a %H:%M:%S")).unwrap_or_default();
     let axis = format!("      {first:<width$}now{last:>width$}");
-    let key = "      █ needed  ▒ needed, but not there  · spare  ░ band of the forecast";
+    let key = "      █ needed  ▒ shortfall  · spare  ░ forecast range";
     format!("{text}{}\n{}\n", style(axis.trim_end()).dim(), style(key).dim())
 }
 

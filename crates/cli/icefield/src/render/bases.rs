@@ -64,7 +64,7 @@ pub(crate) fn base_history(history: &BaseHistory) -> String {
 /// Returns a line for each NixOS system that a node was to run.
 pub(crate) fn node_history(history: &NodeHistory) -> String {
     if history.entries.is_empty() {
-        return format!("node {} was not asked for a system yet\n", history.node);
+        return format!("node {} has no system history yet\n", history.node);
     }
     let mut table = Table::new(["WHEN", "GENERATION", "SYSTEM", "OUTCOME", "WHY"]);
     for entry in &history.entries {

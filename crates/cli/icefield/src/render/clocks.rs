@@ -22,7 +22,7 @@ pub(crate) fn clocks(nodes: &[NodeStatus], all: &[Condition]) -> String {
         let skew = conditions::find(all, ConditionKind::ClockSkew, "node", node.name.as_str());
         let mut notes: Vec<String> = skew.map(|skew| skew.message.clone()).into_iter().collect();
         notes.extend(clock.and_then(|clock| clock.receiver.as_ref()).map(ToString::to_string));
-        notes.extend(clock.filter(|clock| clock.leap).map(|_| "a leap second comes at midnight (UTC)".to_owned()));
+        notes.extend(clock.filter(|clock| clock.leap).map(|_| "leap second pending at midnight (UTC)".to_owned()));
         let bound = clock.and_then(|clock| clock.bound);
         let offset =
             |nanos: i64| format!("{}{}", if nanos < 0 { '-' } else { '+' }, Nanos::new(nanos.unsigned_abs()).rounded());
@@ -62,7 +62,7 @@ pub(crate) fn schedule(schedule: &Schedule) -> String {
     }
     let mut text = table.render();
     if schedule.flows.len() > MAX_SHOWN {
-        text += &format!("… and {}; --json has all\n", count((schedule.flows.len() - MAX_SHOWN) as u64, "more flow"));
+        text += &format!("… and {}; --json lists all\n", count((schedule.flows.len() - MAX_SHOWN) as u64, "more flow"));
     }
     if let Some(port) = schedule.ports.iter().max_by(|one, other| one.load().total_cmp(&other.load())) {
         let percent = (port.load() * 100.0).ceil();
@@ -80,7 +80,7 @@ pub(crate) fn clock_warnings(spec: &Spec, schedule: &Schedule, is_measured: bool
     let mut warnings = Vec::new();
     if !is_measured && spec.required_clocks().next().is_some() {
         warnings.push(
-            "only a cluster measures clocks: here, every node with a source of time counts as good enough".to_owned(),
+            "clocks are not measured offline: every node with a time source is assumed to be accurate enough".to_owned(),
         );
     }
     let senders = schedule.flows.iter().filter_map(|flow| spec.fleet_node(flow.declared.source.as_str()));
@@ -92,7 +92,7 @@ pub(crate) fn clock_warnings(spec: &Spec, schedule: &Schedule, is_measured: bool
             String::new()
         };
         warnings.push(format!(
-            "no base declares the time of {first}{others}; without it, flows miss the windows of switches"
+            "no base configures time sync for {first}{others}; without it, flows miss the switches' gate windows"
         ));
     }
     warnings.iter().map(|warning| format!("{} {warning}\n", style("!").yellow())).collect()

@@ -7,7 +7,7 @@ use crate::render::Table;
 
 /// Returns a line for each function.
 pub(crate) fn docs_overview(docs: &[FunctionDoc]) -> String {
-    let mut table = Table::new(["FUNCTION", "WHAT IT DOES"]);
+    let mut table = Table::new(["FUNCTION", "DESCRIPTION"]);
     for function in docs {
         table.row([style(function.name).bold().to_string(), first_sentence(function.summary).to_owned()]);
     }

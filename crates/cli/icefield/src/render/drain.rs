@@ -15,7 +15,7 @@ pub(crate) fn drain(report: &DrainReport) -> String {
     if report.replicas.is_empty() {
         return format!("Nothing runs on {}.\n", report.node);
     }
-    let mut table = Table::new(["", "REPLICA", "WHAT HAPPENS"]);
+    let mut table = Table::new(["", "REPLICA", "OUTCOME"]);
     for row in report.replicas.iter().take(MAX_LISTED) {
         let sign = match &row.outcome {
             DrainOutcome::Moves { .. } => style("~").yellow(),
@@ -26,7 +26,7 @@ pub(crate) fn drain(report: &DrainReport) -> String {
         table.row([sign.to_string(), row.replica.to_string(), outcome(&report.node, row)]);
     }
     for moved in report.others.iter().take(MAX_LISTED) {
-        let text = format!("moves from {} to {}, to make room", moved.from, moved.to);
+        let text = format!("moves from {} to {}, to free capacity", moved.from, moved.to);
         table.row([style("~").yellow().to_string(), moved.replica.to_string(), text]);
     }
     let mut text = table.render();
@@ -36,7 +36,7 @@ pub(crate) fn drain(report: &DrainReport) -> String {
     }
     if report.replicas.iter().any(|row| matches!(row.outcome, DrainOutcome::Stays { .. })) {
         let node = &report.node;
-        text.push_str(&format!("{node} will not be empty until all can leave; those to be stopped run until then.\n"));
+        text.push_str(&format!("{node} will not be empty until all replicas can be evicted; those to be stopped keep running until then.\n"));
     }
     text
 }
@@ -45,7 +45,7 @@ pub(crate) fn drain(report: &DrainReport) -> String {
 pub(crate) fn drain_remaining(report: &DrainReport) -> Vec<String> {
     let replicas = &report.replicas;
     if replicas.is_empty() {
-        return vec!["nothing left, but the node is still stopping what it had".to_owned()];
+        return vec!["all replicas evicted; waiting for them to stop".to_owned()];
     }
     let mut names: Vec<String> = replicas.iter().take(MAX_NAMED).map(|row| row.replica.to_string()).collect();
     if replicas.len() > MAX_NAMED {
@@ -69,7 +69,7 @@ fn outcome(node: &Name, row: &DrainedReplica) -> String {
             let first = if *stops_first { "; it is stopped first, because it must not run twice" } else { "" };
             let wait = match waits_for {
                 None => String::new(),
-                Some(DrainWait::Rollout) => format!(" when the rollout of {service} is over"),
+                Some(DrainWait::Rollout) => format!(" when the rollout of {service} finishes"),
                 Some(DrainWait::Health) => format!(" when more replicas of {service} are healthy"),
             };
             format!("moves to {to}{wait}{first}")
@@ -78,14 +78,14 @@ fn outcome(node: &Name, row: &DrainedReplica) -> String {
             format!("will be down until `icefield node uncordon {node}`: its volumes are on {node}")
         }
         DrainOutcome::Stops { because: PinReason::Daemon } => {
-            "stops: it is a daemon's replica for this node".to_owned()
+            "stops: it is this node's daemon replica".to_owned()
         }
-        DrainOutcome::Stays { obstacles } if obstacles.is_empty() => "cannot leave: there is no other node".to_owned(),
+        DrainOutcome::Stays { obstacles } if obstacles.is_empty() => "cannot be evicted: there is no other node".to_owned(),
         DrainOutcome::Stays { obstacles } => {
             let obstacles: Vec<String> = obstacles.iter().map(obstacle).collect();
-            format!("cannot leave: {}", obstacles.join("; "))
+            format!("cannot be evicted: {}", obstacles.join("; "))
         }
-        DrainOutcome::Ends => "runs to its end first".to_owned(),
+        DrainOutcome::Ends => "runs to completion first".to_owned(),
     }
 }
 
@@ -151,7 +151,7 @@ mod tests {
     #[test]
     fn says_what_is_left_and_what_keeps_it() {
         assert_snapshot!(drain_remaining(&all()).join("\n"));
-        assert_snapshot!(drain_remaining(&report(Vec::new())).join("\n"), @"nothing left, but the node is still stopping what it had");
+        assert_snapshot!(drain_remaining(&report(Vec::new())).join("\n"), @"all replicas evicted; waiting for them to stop");
         let many = (0..50).map(|index| (format!("web/{index}"), DrainOutcome::Stays { obstacles: Vec::new() }));
         let many: Vec<_> = many.collect();
         let lines = drain_remaining(&report(many.iter().map(|(name, outcome)| (name.as_str(), outcome.clone())).collect()));

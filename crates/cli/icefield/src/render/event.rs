@@ -46,7 +46,7 @@ pub(crate) fn history(history: &History, releases: &[Release]) -> String {
     let kept: Vec<String> = history.kept.iter().map(ToString::to_string).collect();
     match kept.as_slice() {
         [] => table.render(),
-        kept => format!("{}\nkept for apply --version: {}\n", table.render(), kept.join(", ")),
+        kept => format!("{}\navailable for apply --version: {}\n", table.render(), kept.join(", ")),
     }
 }
 

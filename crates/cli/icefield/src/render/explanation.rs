@@ -26,7 +26,7 @@ pub fn explanation(answer: &ServiceExplanation, option: &str) -> String {
     blocks.extend(nowhere.chunk_by(|a, b| a.explanation.excluded == b.explanation.excluded).map(unschedulable_block));
     if placed.len() > MAX_DETAILED {
         let first = &placed[0].explanation.replica;
-        blocks.push(format!("`icefield explain {first}{option}` shows how its points add up.\n"));
+        blocks.push(format!("`icefield explain {first}{option}` shows its score breakdown.\n"));
     }
     blocks.join("\n")
 }
@@ -66,7 +66,7 @@ fn placed_block(explained: &ExplainedReplica) -> String {
     }
     if !explanation.excluded.is_empty() {
         let _ =
-            write!(text, "\n  Nodes that cannot take it:\n\n{}", indented(&exclusions(&explanation.excluded, false)));
+            write!(text, "\n  Ineligible nodes:\n\n{}", indented(&exclusions(&explanation.excluded, false)));
     }
     text
 }
@@ -103,7 +103,7 @@ fn verdict(node: &str, explanation: &Explanation) -> String {
     let here = total(&explanation.score);
     let better = explanation.alternatives.iter().map(|other| (total(&other.score) - here, &other.node));
     match better.max_by(|a, b| a.0.total_cmp(&b.0)) {
-        None => format!("  {node} is the only node that can take it.\n"),
+        None => format!("  {node} is the only eligible node.\n"),
         Some((more, other)) if more >= 0.005 => format!(
             "  {other} would be better by {} points now. A running replica is not moved just for a better score; \
              `icefield cluster rebalance` looks for moves that are worth it.\n",
@@ -112,7 +112,7 @@ fn verdict(node: &str, explanation: &Explanation) -> String {
         Some((more, _)) if more > -0.005 => format!("  No node is better than {node} now.\n"),
         Some((more, other)) => {
             format!(
-                "  {node} is the best node for it now. The next best, {other}, has {} points less.\n",
+                "  {node} is the best node for it now. The next best, {other}, scores {} points lower.\n",
                 points(-more)
             )
         }
@@ -126,9 +126,9 @@ fn unschedulable_block(replicas: &[&ExplainedReplica]) -> String {
     let who = style(&explanation.replica).bold();
     let many = explanation.excluded.iter().map(|exclusion| exclusion.nodes).sum();
     let none = style(match many {
-        0 => "not placed: there is no node".to_owned(),
-        1 => "not placed: the only node cannot take it".to_owned(),
-        _ => format!("not placed: none of {} can take it", count(many, "node")),
+        0 => "unschedulable: there is no node".to_owned(),
+        1 => "unschedulable: the only node is not eligible".to_owned(),
+        _ => format!("unschedulable: none of {} is eligible", count(many, "node")),
     })
     .red();
     let mut text = match rest.last() {

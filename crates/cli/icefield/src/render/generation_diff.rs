@@ -34,8 +34,8 @@ pub(crate) fn generation_diff(old: &PastGeneration, new: &PastGeneration, plans:
             ReplicaChange::Added => format!("+ {replica}  at revision {}", revision(new)),
             ReplicaChange::Removed => format!("- {replica}  at revision {}", revision(old)),
             ReplicaChange::Revised => format!("~ {replica}  revision {} → {}", revision(old), revision(new)),
-            ReplicaChange::Rewired => format!("~ {replica}  other ports"),
-            ReplicaChange::Remounted => format!("~ {replica}  other volumes"),
+            ReplicaChange::Rewired => format!("~ {replica}  ports changed"),
+            ReplicaChange::Remounted => format!("~ {replica}  volumes changed"),
             ReplicaChange::Restarted => format!("~ {replica}  restarted"),
         });
     }
@@ -43,7 +43,7 @@ pub(crate) fn generation_diff(old: &PastGeneration, new: &PastGeneration, plans:
         (Some(before), Some(after)) if before != after => {
             lines.extend(packages(before, after));
             let total = |closure: &BTreeMap<String, u64>| amount(Bytes::new(closure.values().sum()));
-            lines.push(format!("= {} → {} in all", total(before), total(after)));
+            lines.push(format!("= {} → {} in total", total(before), total(after)));
         }
         (None, None) | (Some(_), Some(_)) => {}
         _ => lines.push("? one of the two systems is not in the node's store, so packages cannot be compared".into()),

@@ -25,7 +25,7 @@ pub(crate) fn hardening(findings: &[Finding]) -> String {
     let number = |outcome| findings.iter().filter(|finding| finding.outcome == outcome).count() as u64;
     let _ = writeln!(
         text,
-        "\n{} in place, {}, {}, {} not checked",
+        "\n{} passed, {}, {}, {} skipped",
         number(Outcome::Pass),
         count(number(Outcome::Warn), "warning"),
         count(number(Outcome::Fail), "failure"),

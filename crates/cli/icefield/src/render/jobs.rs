@@ -40,7 +40,7 @@ pub(crate) fn job_runs<'a>(runs: impl Iterator<Item = &'a JobRun>) -> String {
                 of_run(run.number.to_string()),
                 of_run(run.cause.to_string()),
                 of_run(run.revision.short()),
-                of_run(run.outcome.map_or_else(|| style("under way").yellow().to_string(), outcome)),
+                of_run(run.outcome.map_or_else(|| style("in progress").yellow().to_string(), outcome)),
                 attempt.map(attempt_state).unwrap_or_default(),
                 attempt.and_then(|attempt| attempt.node.as_ref()).map(ToString::to_string).unwrap_or_default(),
                 attempt.map(|attempt| moment(attempt.began)).unwrap_or_default(),

@@ -31,13 +31,13 @@ fn without_limits(nodes: &[NodeStatus]) -> Option<&str> {
 fn log_sink(trouble: &LogSinkFailure) -> Vec<String> {
     let LogSinkFailure { sink, failure, refused, refusal, lost } = trouble;
     let mut notes = Vec::new();
-    notes.extend(failure.iter().map(|reason| format!("log sink {sink} gets nothing: {reason}")));
+    notes.extend(failure.iter().map(|reason| format!("log sink {sink} is failing: {reason}")));
     if *refused > 0 {
         let reason = refusal.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
-        notes.push(format!("log sink {sink} refused {}{reason}", count(*refused, "line")));
+        notes.push(format!("log sink {sink} rejected {}{reason}", count(*refused, "line")));
     }
     if lost.get() > 0 {
-        notes.push(format!("log sink {sink} was away for too long: {} of output are lost", amount(*lost)));
+        notes.push(format!("log sink {sink} was unavailable for too long: dropped {} of logs", amount(*lost)));
     }
     notes
 }

@@ -43,7 +43,7 @@ pub(crate) fn plan(report: &PlanReport) -> String {
         }
     }
     if text.is_empty() {
-        text.push_str("No change: the file is in force already.\n");
+        text.push_str("No changes: the file is already applied.\n");
     }
     for planned in &report.scaled {
         let _ = writeln!(text, "{} {}", style("=").cyan(), planned_scale(planned));
@@ -79,9 +79,9 @@ fn fields(fields: &[FieldChange]) -> String {
 
 fn fits_nowhere(service: &ServiceName, replicas: &[&UnplacedReplica]) -> String {
     match replicas {
-        [only] => format!("{service}/{} fits nowhere", only.index),
+        [only] => format!("{service}/{} is unschedulable", only.index),
         [first, .., last] => {
-            format!("{} replicas of {service} fit nowhere ({} to {})", replicas.len(), first.index, last.index)
+            format!("{} replicas of {service} are unschedulable ({} to {})", replicas.len(), first.index, last.index)
         }
         [] => String::new(),
     }

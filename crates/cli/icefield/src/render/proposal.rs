@@ -14,7 +14,7 @@ const MAX_LISTED: usize = 40;
 pub(crate) fn proposal(proposal: &RebalanceProposal) -> String {
     let mut room = reservations("to reserve", &proposal.reservations);
     if proposal.unreserved > 0 {
-        let _ = writeln!(room, "There is no room for {}.", count(proposal.unreserved.into(), "expected replica"));
+        let _ = writeln!(room, "There is no capacity for {}.", count(proposal.unreserved.into(), "expected replica"));
     }
     let blocks = [measured(proposal.measured), solvers(&proposal.solvers), moves(proposal), room];
     blocks.into_iter().filter(|block| !block.is_empty()).collect::<Vec<_>>().join("\n")
@@ -62,7 +62,7 @@ pub(super) fn reservations(label: &str, reservations: &[Reservation]) -> String 
         let on = if nodes.len() > 4 { count(nodes.len() as u64, "node") } else { nodes.join(", ") };
         let replicas = count(own.len() as u64, "more replica");
         let until = time(own[0].until, "%H:%M:%S");
-        format!("{label}: room for {replicas} of {service} on {on}, until {until}\n")
+        format!("{label}: capacity for {replicas} of {service} on {on}, until {until}\n")
     };
     services.into_iter().take(MAX_LISTED).map(line).collect()
 }
@@ -71,7 +71,7 @@ pub(super) fn reservations(label: &str, reservations: &[Reservation]) -> String 
 fn moves(proposal: &RebalanceProposal) -> String {
     let RebalanceProposal { before, after, changes, .. } = proposal;
     if changes.is_empty() {
-        return format!("No better layout was found. The present one costs {before:.2} points.\n");
+        return format!("No better placement was found. The current one costs {before:.2} points.\n");
     }
     let mut table = Table::new(["", "REPLICA", "FROM", "TO", "BECAUSE"]);
     for change in changes.iter().take(MAX_LISTED) {
@@ -82,7 +82,7 @@ fn moves(proposal: &RebalanceProposal) -> String {
         let _ = writeln!(text, "  … and {} more", changes.len() - MAX_LISTED);
     }
     if after >= before {
-        let _ = writeln!(text, "\n{} would make room.", count(changes.len() as u64, "move"));
+        let _ = writeln!(text, "\n{} would free the capacity.", count(changes.len() as u64, "move"));
         return text;
     }
     let gain = style(format!("{:.2}", before - after)).green().bold();
@@ -95,7 +95,7 @@ fn moves(proposal: &RebalanceProposal) -> String {
     let moves = count(changes.len() as u64, "move");
     let _ = writeln!(
         text,
-        "\nThe layout costs {before:.2} points; {moves} would make that {after:.2}: {gain} less{share}."
+        "\nThe placement costs {before:.2} points; {moves} would make that {after:.2}: {gain} less{share}."
     );
     text
 }

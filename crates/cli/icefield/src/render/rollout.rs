@@ -52,7 +52,7 @@ pub(crate) fn rollout_history(history: &RolloutHistory) -> String {
     let kept: Vec<String> = history.kept.iter().map(Revision::short).collect();
     match kept.as_slice() {
         [] => table.render(),
-        kept => format!("{}\nkept for undo --to: {}\n", table.render(), kept.join(", ")),
+        kept => format!("{}\navailable for undo --to: {}\n", table.render(), kept.join(", ")),
     }
 }
 

@@ -10,7 +10,7 @@ pub(crate) fn scaled(service: &ServiceName, scale: &Scale) -> String {
     let who = who(scale);
     let declared = scale.declared;
     format!(
-        "{service}: {replicas}, scaled{who}; the file says {declared} (`icefield service scale {service} --reset` goes back to it)"
+        "{service}: {replicas}, scaled{who}; the file says {declared} (revert with `icefield service scale {service} --reset`)"
     )
 }
 
@@ -20,7 +20,7 @@ pub(super) fn planned_scale(planned: &PlannedScale) -> String {
     let who = who(scale);
     match planned.ends() {
         true => format!(
-            "{service}: goes by the file's {} again; it was scaled to {}{who}, when the file said {}",
+            "{service}: reverts to the file's {}; it was scaled to {}{who}, when the file said {}",
             count((*file).into(), "replica"),
             scale.replicas,
             scale.declared

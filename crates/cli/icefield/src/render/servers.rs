@@ -29,7 +29,7 @@ fn silent(answer: &Servers, server: &ServerEntry) -> String {
     match conditions::find(&answer.conditions, ConditionKind::ServerLost, "server", &server.name)
         .and_then(|lost| lost.since)
     {
-        Some(since) => format!("silent since {}", time(since, "%Y-%m-%d %H:%M:%S")),
+        Some(since) => format!("unreachable since {}", time(since, "%Y-%m-%d %H:%M:%S")),
         None => "silent".into(),
     }
 }

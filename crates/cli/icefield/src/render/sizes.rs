@@ -32,13 +32,13 @@ fn note(size: &Sizing) -> String {
     let notes = [
         (size.waiting > 0).then(|| {
             format!(
-                "{} not resized yet: no room, no quota, or others restart first",
+                "{} not resized yet: waiting for capacity, quota or other restarts",
                 count(size.waiting.into(), "replica")
             )
         }),
         (size.max_cpu == Some(size.requested.cpu)).then(|| "cpu is at its max".to_owned()),
         (size.max_memory == Some(size.requested.memory)).then(|| "memory is at its max".to_owned()),
-        size.killed.then(|| "killed for want of memory lately".to_owned()),
+        size.killed.then(|| "recently OOM-killed".to_owned()),
         Some(if size.used.is_some() {
             format!("measured for {}", size.measured)
         } else {

@@ -9,7 +9,7 @@ pub(crate) fn slos(slos: &SloReport) -> String {
     if slos.services.is_empty() {
         return "There are no services.\n".into();
     }
-    let mut services = Table::new(["SERVICE", "AVAILABLE", "REQUESTS", "ERRORS", "IN TIME", "START", "JITTER"]);
+    let mut services = Table::new(["SERVICE", "AVAILABLE", "REQUESTS", "ERRORS", "ON TIME", "START", "JITTER"]);
     let mut objectives = Table::new(["OBJECTIVE", "SERVICE", "GOAL", "GOOD", "BUDGET LEFT", "BURN RATE", "ALERT"]);
     for service in &slos.services {
         services.row(service_row(service));
@@ -59,7 +59,7 @@ fn objective_row(service: &ServiceSlos, status: &ObjectiveStatus) -> [String; 7]
         if *budget_left > 0.0 {
             format!("{}%", (budget_left * 100.0).floor())
         } else {
-            style("used up").red().to_string()
+            style("exhausted").red().to_string()
         },
         format!("{burn_rate:.1}{exhausted_in}"),
         match alert {

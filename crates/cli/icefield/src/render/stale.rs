@@ -6,11 +6,11 @@ pub(crate) fn stale(stale: &Stale, now: Timestamp) -> String {
     let heard = match stale.last_leader_contact {
         Some(heard) => {
             let seconds = (now - heard).get() / 1_000;
-            format!("that server last heard of a leader {} ago", Millis::new(seconds * 1_000))
+            format!("its last leader contact was {} ago", Millis::new(seconds * 1_000))
         }
-        None => "that server has heard of no leader since it was started".to_owned(),
+        None => "it has had no leader contact since it started".to_owned(),
     };
-    format!("This may be out of date: it is what one server has at version {}; {heard}.\n", stale.version)
+    format!("This may be out of date: stale read from one server at version {}; {heard}.\n", stale.version)
 }
 
 #[cfg(test)]

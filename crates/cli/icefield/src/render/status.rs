@@ -64,7 +64,7 @@ fn head(status: &Status) -> String {
     let held = status.hold.as_ref().map_or(String::new(), |hold| {
         let nodes: Vec<&str> = hold.nodes.iter().map(|node| node.as_str()).collect();
         format!(
-            "{}: {} silent together since {}, probably a network fault; their replicas are not replaced before {}\n",
+            "{}: {} unreachable since {}, probably a network partition; their replicas are not replaced before {}\n",
             style("held").yellow(),
             nodes.join(", "),
             time(hold.since, "%H:%M:%S"),

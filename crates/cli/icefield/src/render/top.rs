@@ -119,7 +119,7 @@ impl Top {
     fn silence(&self) -> String {
         match self.silent.len() {
             0 => String::new(),
-            number => format!("\n{} did not tell what they use\n", count(number as u64, "node")),
+            number => format!("\n{} did not report usage\n", count(number as u64, "node")),
         }
     }
 }

@@ -17,21 +17,21 @@ pub(crate) fn authorities(status: &CaStatus) -> String {
     let mut text = table.render();
     if let Some(phase) = status.phase {
         let phase = match phase {
-            RotationPhase::Distributing => "the new authority is being made known",
-            RotationPhase::Renewing => "the new authority issues every machine a certificate",
+            RotationPhase::Distributing => "distributing the new CA",
+            RotationPhase::Renewing => "reissuing all machine certificates from the new CA",
         };
         text.push_str(&format!("\nrotation: {phase}\n"));
         if let Some(until) = status.until {
             text.push_str(&format!("  until {} at least\n", time(until, TIME)));
         }
         for identity in &status.waits_for {
-            text.push_str(&format!("  waits for {identity}\n"));
+            text.push_str(&format!("  waiting for {identity}\n"));
         }
     }
     for name in &status.outdated_tokens {
         text.push_str(&format!(
-            "\n{} the token of {name} names an authority that is gone: no new login is possible with it; `icefield auth token \
-             rotate {name}` makes another\n",
+            "\n{} the token of {name} pins a retired CA and cannot be used for new logins; replace it with `icefield auth token \
+             rotate {name}`\n",
             style("!").yellow()
         ));
     }
@@ -40,7 +40,7 @@ pub(crate) fn authorities(status: &CaStatus) -> String {
 
 /// Returns a line for each token that machines can join with.
 pub(crate) fn join_tokens(tokens: &[JoinTokenStatus]) -> String {
-    let mut table = Table::new(["ID", "FOR", "ENDS", "MADE BY", "USED BY"]);
+    let mut table = Table::new(["ID", "FOR", "ENDS", "CREATED BY", "USED BY"]);
     for token in tokens {
         let role = match (&token.name, &token.pool) {
             (Some(name), _) => format!("{} {name}", token.role),
@@ -85,7 +85,7 @@ pub(crate) fn user_tokens(tokens: &[UserTokenStatus], now: Timestamp) -> String 
 /// Returns the warning for a user whose token ends soon.
 pub(crate) fn token_end(ends: Timestamp, now: Timestamp) -> String {
     format!(
-        "{} your token ends {}, at {}; log in with a new one, which an admin makes (`icefield auth token rotate NAME`)\n",
+        "{} your token expires {}, at {}; ask an admin for a new one (`icefield auth token rotate NAME`) and log in with it\n",
         style("!").yellow(),
         expires_in(ends, now),
         time(ends, TIME)

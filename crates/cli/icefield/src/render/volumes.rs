@@ -5,7 +5,7 @@ use super::{Table, amount, time};
 /// Returns a line for each copy of a volume on nodes' own disks.
 pub(crate) fn volumes(volumes: &[VolumeStatus]) -> String {
     if volumes.is_empty() {
-        return "no replica has volumes on a node's own disk\n".into();
+        return "no replica has local volumes\n".into();
     }
     let mut table = Table::new(["OWNER", "VOLUME", "ID", "EPOCH", "NODE", "STATE"]);
     for volume in volumes {

@@ -16,8 +16,8 @@ const RESOLV_CONF: &str = "/etc/resolv.conf";
 pub(super) fn resolve(address: &str) -> Result<IpAddr, CommandError> {
     let found = (address, 0).to_socket_addrs().ok().and_then(|mut all| all.next());
     found.map(|found| found.ip()).ok_or_else(|| {
-        CommandError::new(format!("{address:?} is no address of this machine"))
-            .hint("--listen ADDRESS:PORT says where to listen")
+        CommandError::new(format!("{address:?} is not an address of this machine"))
+            .hint("set the listen address with --listen ADDRESS:PORT")
     })
 }
 
@@ -30,7 +30,7 @@ pub(super) fn dns_address(arguments: &AgentArgs) -> Option<SocketAddr> {
     }
     if let Err(error) = UdpSocket::bind((OWN, 53)) {
         // Containers and virtual machines can use any port.
-        tracing::warn!(%error, "cannot answer DNS on {OWN}:53");
+        tracing::warn!(%error, "cannot serve DNS on {OWN}:53");
         return Some((OWN, 8053).into());
     }
     Some((OWN, 53).into())
@@ -64,7 +64,7 @@ pub(super) fn memory() -> Result<Bytes, CommandError> {
     let line = text.lines().find_map(|line| line.strip_prefix("MemTotal:"));
     let kibibytes = line.and_then(|line| line.trim().strip_suffix("kB")?.trim().parse::<u64>().ok());
     let kibibytes =
-        kibibytes.ok_or_else(|| CommandError::new("/proc/meminfo does not say how much memory there is"))?;
+        kibibytes.ok_or_else(|| CommandError::new("cannot read the total memory from /proc/meminfo"))?;
     Ok(Bytes::new(kibibytes * 1024))
 }
 

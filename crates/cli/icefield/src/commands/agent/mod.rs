@@ -168,11 +168,11 @@ pub(crate) fn run(arguments: AgentArgs) -> Result<u8, CommandError> {
     keep_open_files();
     log_to_stderr();
     if arguments.cluster.server.is_empty() {
-        return Err(CommandError::new("no server is named").hint("--server URL names one; may be given several times"));
+        return Err(CommandError::new("no server specified").hint("pass --server URL, once for each server"));
     }
     // Joining writes to the directory before the agent starts.
     icefield_agent::check_format(&arguments.data)
-        .map_err(|error| CommandError::caused_by("the agent cannot start", &error))?;
+        .map_err(|error| CommandError::caused_by("cannot start the agent", &error))?;
     let runtime = connect::runtime()?;
     let security = runtime.block_on(security(&arguments))?;
     let [api_port, cache_port] = if arguments.manage_host { [AGENT_PORT, AGENT_PORT + 1] } else { [0, 0] };
@@ -191,8 +191,8 @@ pub(crate) fn run(arguments: AgentArgs) -> Result<u8, CommandError> {
     let system = system(&arguments, &sources);
     let cache_listen = arguments.cache_listen.unwrap_or_else(|| SocketAddr::new(listen.ip(), cache_port));
     if let Some(open) = [listen, cache_listen].into_iter().find(|address| is_local && !address.ip().is_loopback()) {
-        return Err(CommandError::new(format!("{open} is open to other machines, so it needs TLS"))
-            .hint("a cluster without certificates runs on one machine; its agents listen on loopback addresses"));
+        return Err(CommandError::new(format!("{open} is reachable from other machines, so it needs TLS"))
+            .hint("a cluster without TLS is limited to one machine; its agents must listen on loopback addresses"));
     }
     let authorities = connect::ca_bundle_path();
     let exchange = (!arguments.no_peers).then_some(ExchangeConfig { listen: cache_listen, authorities });
@@ -228,7 +228,7 @@ pub(crate) fn run(arguments: AgentArgs) -> Result<u8, CommandError> {
         host,
         dns: dns.map(|listen| DnsConfig { listen, forward: dns_forwarding(arguments.dns_forward) }),
     };
-    runtime.block_on(serve(config)).map_err(|error| CommandError::caused_by("the agent cannot go on", &error))?;
+    runtime.block_on(serve(config)).map_err(|error| CommandError::caused_by("the agent failed", &error))?;
     Ok(0)
 }
 
@@ -253,16 +253,16 @@ fn users(arguments: &AgentArgs, is_fleet: bool) -> Result<ServiceUsers, CommandE
         (true, false, _) => Ok(ServiceUsers::Named),
         (false, _, None) => {
             tracing::info!(
-                "this agent is not root: all services run as its user, without ports below 1024, volumes on the network, or \
-                 users, groups and capabilities of the node"
+                "this agent is not root: all services run as its user, and cannot use privileged ports, network volumes, or the \
+                 node's users, groups and capabilities"
             );
             Ok(ServiceUsers::Agent)
         }
         (false, _, Some(first)) => {
             let option = first.option();
-            let message = "needs an agent that is root: others can run services as themselves alone";
+            let message = "requires the agent to run as root: an unprivileged agent can only run services as its own user";
             Err(CommandError::new(format!("{option} {message}"))
-                .hint(format!("start the agent as root, or leave {option} out")))
+                .hint(format!("start the agent as root, or omit {option}")))
         }
     }
 }
@@ -274,9 +274,9 @@ fn systemd(arguments: &AgentArgs) -> Result<Option<SystemdConfig>, CommandError>
         Some(Manager::System) => SystemdConfig::system(),
         Some(Manager::User) => {
             let directory = variable("XDG_RUNTIME_DIR");
-            let missing = "a user's systemd is found by the variable XDG_RUNTIME_DIR, which is not set";
+            let missing = "cannot find the systemd user instance: XDG_RUNTIME_DIR is not set";
             SystemdConfig::user(
-                directory.ok_or_else(|| CommandError::new(missing).hint("`--systemd system` uses the machine's"))?,
+                directory.ok_or_else(|| CommandError::new(missing).hint("use `--systemd system` for the system instance"))?,
             )
         }
     };
@@ -314,19 +314,19 @@ async fn security(arguments: &AgentArgs) -> Result<Security, CommandError> {
     if servers.iter().all(|url| url.starts_with("http://")) {
         if directory.identity().exists() {
             let message =
-                format!("the node in {} has an identity, and never speaks plain HTTP", arguments.data.display());
-            return Err(CommandError::new(message).hint("name the servers by https://, or --data another directory"));
+                format!("the node in {} has a certificate and cannot use plain HTTP", arguments.data.display());
+            return Err(CommandError::new(message).hint("use https:// server URLs, or another --data directory"));
         }
         let token = match &arguments.plain {
             Some(file) => Some(connect::read_local_token(file)?),
             None => connect::local_token(&servers)?,
         };
         return token.map(Security::Plain).ok_or_else(|| {
-            CommandError::new("the cluster requires its token, and none was given")
-                .hint("ICEFIELD_TOKEN gives it; it is in the file `token` of the cluster's data directory")
+            CommandError::new("the cluster requires a token, and none was given")
+                .hint("set ICEFIELD_TOKEN to the contents of the file `token` in the cluster's data directory")
         });
     }
-    let failed = |error: &dyn std::error::Error| CommandError::caused_by("the agent has no identity", error);
+    let failed = |error: &dyn std::error::Error| CommandError::caused_by("cannot load the agent's identity", error);
     let own = Identity::Node(arguments.node.clone());
     let token = match join_token(arguments.join.as_deref(), directory.identity().exists())? {
         Some(token) => Some(token.parse::<JoinToken>().map_err(|error| failed(&error))?),
@@ -342,21 +342,21 @@ async fn security(arguments: &AgentArgs) -> Result<Security, CommandError> {
                 let keyring = saved_keyring(directory, content);
                 // Servers may have been removed while the agent was off. It must not believe those any more.
                 if let Err(error) = keyring.survey(&servers).await {
-                    tracing::warn!(%error, "most of the servers are not trusted here; this node may have to join again");
+                    tracing::warn!(%error, "this node does not trust most of the servers; it may have to rejoin");
                 }
                 Ok(Security::Tls(keyring))
             }
             found => {
                 let found = found.map_or_else(|| "nobody".into(), |found| found.to_string());
                 let message =
-                    format!("the identity in {} is that of {found}, and this is {own}", arguments.data.display());
-                Err(CommandError::new(message).hint("give each node a directory of its own"))
+                    format!("the identity in {} belongs to {found}, not {own}", arguments.data.display());
+                Err(CommandError::new(message).hint("give each node its own data directory"))
             }
         };
     }
     let Some(token) = token else {
         return Err(CommandError::new(format!("node {} has not joined yet", arguments.node)).hint(format!(
-            "`icefield auth join-token create --node {}` makes a token, --join gives it to the agent",
+            "create a token with `icefield auth join-token create --node {}`, and pass it with --join",
             arguments.node
         )));
     };
@@ -365,7 +365,7 @@ async fn security(arguments: &AgentArgs) -> Result<Security, CommandError> {
             JoinError::Refused { source, .. } => match *source {
                 ClientError::Rejected(body) if body.code == ErrorCode::Unauthenticated => {
                     CommandError::new(body.message)
-                        .hint(format!("`icefield auth join-token create --node {}` makes a new token", arguments.node))
+                        .hint(format!("create a new token with `icefield auth join-token create --node {}`", arguments.node))
                 }
                 source => CommandError::from(source),
             },
@@ -380,7 +380,7 @@ async fn security(arguments: &AgentArgs) -> Result<Security, CommandError> {
 fn saved_keyring(directory: IdentityDirectory, content: KeyringContent) -> Keyring {
     Keyring::with_listener(content, move |content| {
         if let Err(error) = directory.save(content) {
-            tracing::warn!(%error, "cannot save the cluster's authorities; they are fetched again");
+            tracing::warn!(%error, "cannot save the cluster's CA bundle; it will be fetched again");
         }
     })
 }

@@ -55,12 +55,12 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &CaArgs) -> Result<u8, Comma
                 if !locked_out.is_empty() {
                     let names = locked_out.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
                     return Err(CommandError::new(format!("this would lock out {names}"))
-                        .hint("start them, and the rotation goes on by itself; --yes goes on without them, and they must join again"));
+                        .hint("start them and the rotation resumes automatically; --yes continues without them, and they must rejoin"));
                 }
                 let status = client.rotate_ca(&RotateRequest { finish: *finish, spread: *spread }).await?;
                 if *finish && status.phase.is_some() {
                     output::print_to_stderr(
-                        "the old authority is still trusted until the others have new certificates; if `icefield auth ca status` \
+                        "the old CA stays trusted until the other machines have new certificates; if `icefield auth ca status` \
                          then waits only for machines that are gone, run this command again\n",
                     );
                 }

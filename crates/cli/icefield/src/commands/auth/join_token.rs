@@ -72,7 +72,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &JoinTokenArgs) -> Result<u8
             }
             JoinTokenCommand::Revoke { id } => {
                 client.revoke_join_token(*id).await?;
-                output::line(&format!("join token {id} is revoked"))?;
+                output::line(&format!("revoked join token {id}"))?;
             }
         }
         Ok(0)
@@ -93,7 +93,7 @@ pub(crate) enum TokenHolder {
 /// Makes a join token, and registers it with the cluster.
 pub(crate) async fn create(client: &Client, holder: TokenHolder, ttl: Millis) -> Result<JoinToken, CommandError> {
     let token = JoinToken::generate(client.trust().await?.signer);
-    let token = token.map_err(|error| CommandError::caused_by("no token can be made", &error))?;
+    let token = token.map_err(|error| CommandError::caused_by("cannot generate a token", &error))?;
     let (role, name, pool) = match holder {
         TokenHolder::Server => (JoinRole::Server, None, None),
         TokenHolder::Node(name) => (JoinRole::Node, name, None),

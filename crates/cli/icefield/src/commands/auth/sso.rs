@@ -49,7 +49,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &SsoArgs) -> Result<u8, Comm
                 match old.difference(&config.binding_ids()).count() {
                     0 => {}
                     gone => output::line(&format!(
-                        "ended the sessions of {}",
+                        "revoked the sessions of {}",
                         render::count(gone as u64, "changed or removed binding")
                     ))?,
                 }
@@ -83,11 +83,11 @@ fn read(path: &Path) -> Result<SsoConfig, CommandError> {
     let text = File::open(path).and_then(|file| std::io::read_to_string(file.take(MAX_FILE_SIZE)));
     let text = text.map_err(|error| invalid(error.to_string()))?;
     if text.len() as u64 == MAX_FILE_SIZE {
-        return Err(invalid("it is too large".into()));
+        return Err(invalid("the file is too large".into()));
     }
     let config: SsoConfig = serde_saphyr::from_str(&text).map_err(|error| invalid(error.to_string()))?;
     if config == SsoConfig::default() {
-        return Err(invalid("it has no provider".into()).hint("`icefield auth sso disable` turns single sign-on off"));
+        return Err(invalid("the file defines no provider".into()).hint("`icefield auth sso disable` turns single sign-on off"));
     }
     config.validate().map_err(|error| invalid(error.to_string()))?;
     Ok(config)
@@ -98,7 +98,7 @@ async fn login_commands(client: &Client, config: &SsoConfig) -> Result<String, C
     let login = format!("icefield login {} --ca {ca}", client.servers().join(","));
     let mut text = String::new();
     if config.users.is_some() {
-        text += &format!("people log in with: {login} --sso\n");
+        text += &format!("users log in with: {login} --sso\n");
     }
     if !config.ci.is_empty() {
         text += &format!("CI logs in with: {login} --id-token < FILE\n");

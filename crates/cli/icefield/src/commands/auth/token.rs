@@ -113,12 +113,12 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &TokenArgs) -> Result<u8, Co
                 let tokens = client.rotate_token(name, &request).await?;
                 output::line(&token.reveal())?;
                 print_expiry(&tokens, name, token.id());
-                output::print_to_stderr(&format!("the previous one ends within {overlap}, so {name} has to log in with this one: `icefield login URL`\n"));
+                output::print_to_stderr(&format!("the previous token expires within {overlap}; {name} must log in with the new one: `icefield login URL`\n"));
             }
             TokenCommand::Keys { name, files } => {
                 let request = SshKeys { keys: read_ssh_keys(files)? };
                 client.call(SetSshKeys, [name], &request).await?;
-                output::line(&format!("{name} has {} now", render::count(request.keys.len() as u64, "SSH key")))?;
+                output::line(&format!("{name} now has {}", render::count(request.keys.len() as u64, "SSH key")))?;
             }
             TokenCommand::List { json } => {
                 let tokens = client.tokens().await?;
@@ -130,7 +130,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &TokenArgs) -> Result<u8, Co
             }
             TokenCommand::Revoke { name } => {
                 client.revoke_token(name).await?;
-                output::line(&format!("{name} has no token any more"))?;
+                output::line(&format!("revoked all tokens of {name}"))?;
             }
             // `recover` is handled above, because it needs no login.
             TokenCommand::Recover { .. } => {}
@@ -146,7 +146,7 @@ fn print_expiry(tokens: &UserTokens, name: &Name, id: TokenId) {
     if let Some(ends) = ends {
         let day = render::time(ends, "%Y-%m-%d");
         output::print_to_stderr(&format!(
-            "the token of {name} ends on {day}; `icefield auth token rotate {name}` gives another one\n"
+            "the token of {name} expires on {day}; renew it with `icefield auth token rotate {name}`\n"
         ));
     }
 }
@@ -155,7 +155,7 @@ fn print_expiry(tokens: &UserTokens, name: &Name, id: TokenId) {
 fn recover(cluster: &ClusterArgs, name: &Name, data: &Path) -> Result<u8, CommandError> {
     if cluster.server.is_empty() {
         return Err(
-            CommandError::new("no server is named").hint("--server https://ADDRESS:PORT names the one of this machine")
+            CommandError::new("no server specified").hint("pass this machine's server with --server https://ADDRESS:PORT")
         );
     }
     let servers = cluster.server.iter().map(|url| connect::checked(url)).collect::<Result<Vec<_>, _>>()?;
@@ -164,8 +164,8 @@ fn recover(cluster: &ClusterArgs, name: &Name, data: &Path) -> Result<u8, Comman
     };
     let credentials = IdentityDirectory::new(data).load().map_err(|error| failed(&error))?;
     let credentials = credentials.ok_or_else(|| {
-        CommandError::new(format!("{} has no identity of a server", data.display()))
-            .hint("--data names the server's directory")
+        CommandError::new(format!("no server identity found in {}", data.display()))
+            .hint("pass the server's data directory with --data")
     })?;
     let client = Client::over(Keyring::new(credentials).http(HttpOptions::default(), ExpectedPeer::Server), servers);
     connect::runtime()?.block_on(async {
@@ -183,7 +183,7 @@ fn recover(cluster: &ClusterArgs, name: &Name, data: &Path) -> Result<u8, Comman
 async fn new_token(client: &Client) -> Result<(UserToken, TokenVerifier), CommandError> {
     let authority = client.trust().await?.signer;
     let token =
-        UserToken::generate(authority).map_err(|error| CommandError::caused_by("no token can be made", &error))?;
+        UserToken::generate(authority).map_err(|error| CommandError::caused_by("cannot generate a token", &error))?;
     let proof = TokenVerifier { id: token.id(), hash: token.hash(), authority };
     Ok((token, proof))
 }

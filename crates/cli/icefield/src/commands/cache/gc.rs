@@ -47,7 +47,7 @@ pub(super) fn run(arguments: &GcArgs) -> Result<u8, CommandError> {
                 let name = line.rsplit_once('/').map_or(line, |(_, name)| name);
                 name.parse::<StorePath>().map(|path| path.hash()).map_err(|error| {
                     CommandError::caused_by(format!("{}, line {number}", file.display()), &error)
-                        .hint("nothing was removed; write whole store paths, one a line")
+                        .hint("nothing was removed; list full store paths, one per line")
                 })
             });
             Some(roots.collect::<Result<Vec<PathHash>, _>>()?)
@@ -56,7 +56,7 @@ pub(super) fn run(arguments: &GcArgs) -> Result<u8, CommandError> {
     let older_than = arguments.older_than.map_or(GRACE_PERIOD, |millis| Duration::from_millis(millis.get()));
     let options = GcOptions { roots, older_than, dry_run: arguments.dry_run };
     let collected = directory.collect(&options).map_err(|error| {
-        CommandError::caused_by(format!("{} cannot be cleaned up", arguments.dir.display()), &error)
+        CommandError::caused_by(format!("cannot garbage-collect {}", arguments.dir.display()), &error)
     })?;
     if arguments.json.json {
         output::json(&collected)?;

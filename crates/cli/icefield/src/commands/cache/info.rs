@@ -51,19 +51,19 @@ struct PathJson {
 pub(super) fn run(arguments: &InfoArgs) -> Result<u8, CommandError> {
     let Some(path) = &arguments.path else {
         let text = get(&arguments.from, "nix-cache-info")?;
-        let text = text.ok_or_else(|| CommandError::new(format!("{} is no Nix binary cache", arguments.from)))?;
+        let text = text.ok_or_else(|| CommandError::new(format!("{} is not a Nix binary cache", arguments.from)))?;
         output::print(&text)?;
         return Ok(0);
     };
     let name = path.rsplit_once('/').map_or(path.as_str(), |(_, name)| name);
     let hash: PathHash = name.get(..32).unwrap_or(name).parse().map_err(|_| {
-        CommandError::new(format!("{path:?} is no store path"))
-            .hint("one is like /nix/store/q21fflpvcd8pl7zsyj2437gljcpv3g8m-hello")
+        CommandError::new(format!("{path:?} is not a store path"))
+            .hint("expected a path like /nix/store/q21fflpvcd8pl7zsyj2437gljcpv3g8m-hello")
     })?;
     let text = get(&arguments.from, &format!("{hash}.narinfo"))?;
     let text = text.ok_or_else(|| CommandError::new(format!("{} does not have {path}", arguments.from)))?;
     let info: NarInfo = text.parse().map_err(|error| {
-        CommandError::caused_by(format!("its description in {} is damaged", arguments.from), &error)
+        CommandError::caused_by(format!("invalid narinfo in {}", arguments.from), &error)
     })?;
     let trusted = (!arguments.trusted_key.is_empty()).then(|| info.is_signed_by(&arguments.trusted_key));
     if arguments.json.json {
@@ -71,7 +71,7 @@ pub(super) fn run(arguments: &InfoArgs) -> Result<u8, CommandError> {
     } else {
         output::print(&info.to_string())?;
         if let Some(trusted) = trusted {
-            output::line(if trusted { "signed by a key that is given" } else { "signed by no key that is given" })?;
+            output::line(if trusted { "signed by a trusted key" } else { "not signed by any trusted key" })?;
         }
     }
     Ok(u8::from(trusted == Some(false)))
@@ -110,8 +110,8 @@ fn get(from: &str, name: &str) -> Result<Option<String>, CommandError> {
     let http = http(&url)?;
     connect::runtime()?.block_on(async {
         let failed = |error| {
-            CommandError::caused_by(format!("{url} cannot be asked"), &error)
-                .hint("is the cache running? `icefield cache serve` starts one, --from names another")
+            CommandError::caused_by(format!("cannot reach {url}"), &error)
+                .hint("is the cache running? Start one with `icefield cache serve`, or select another with --from")
         };
         let answer = http.client().get(format!("{url}/{name}")).send().await.map_err(failed)?;
         match answer.status().as_u16() {
@@ -120,7 +120,7 @@ fn get(from: &str, name: &str) -> Result<Option<String>, CommandError> {
                 Ok(Some(String::from_utf8_lossy(&text).into_owned()))
             }
             404 => Ok(None),
-            status => Err(CommandError::new(format!("{url} answers {status} for {name}"))),
+            status => Err(CommandError::new(format!("{url} returned {status} for {name}"))),
         }
     })
 }

@@ -36,8 +36,8 @@ pub(super) fn run(arguments: &KeyArgs) -> Result<u8, CommandError> {
     let key = match &arguments.command {
         KeyCommand::Generate { name, out } => {
             if out.exists() {
-                return Err(CommandError::new(format!("{} is there already", out.display()))
-                    .hint("move it away, or choose another file: who trusts the old key does not trust a new one"));
+                return Err(CommandError::new(format!("{} already exists", out.display()))
+                    .hint("move it or choose another file; clients that trust the old key will not trust a new one"));
             }
             let key = SecretKey::generate(name).map_err(|error| CommandError::new(error.to_string()))?;
             write_private(out, format!("{}\n", key.reveal()).as_bytes())

@@ -77,7 +77,7 @@ pub(super) fn run(arguments: PushArgs) -> Result<u8, CommandError> {
     } else {
         let sent = count(report.sent.len() as u64, "path");
         let size = size(report.sent_bytes);
-        output::line(&format!("{sent} sent ({size}), {} there already", report.there))?;
+        output::line(&format!("{sent} sent ({size}), {} already present", report.there))?;
     }
     Ok(0)
 }
@@ -92,17 +92,17 @@ fn store_path(path: &PathBuf, store: &icefield_cache::NixStore) -> Result<StoreP
     let target = std::fs::canonicalize(path)
         .map_err(|error| CommandError::caused_by(format!("cannot read {}", path.display()), &error))?;
     store.dir().path(&target.to_string_lossy()).map_err(|_| {
-        CommandError::new(format!("{} does not lead into {}", path.display(), store.dir()))
-            .hint("`nix-store --add PATH` brings a file into the store")
+        CommandError::new(format!("{} does not resolve to a path in {}", path.display(), store.dir()))
+            .hint("add a file to the store with `nix-store --add PATH`")
     })
 }
 
 fn failed(to: &str, error: &PushError) -> CommandError {
-    let command = CommandError::caused_by(format!("not all is in {to}"), error);
+    let command = CommandError::caused_by(format!("cannot push all paths to {to}"), error);
     match error {
         PushError::Refused { problem, .. } if problem.contains("401") || problem.contains("403") => {
-            command.hint("--token needs a token that is in the file of `icefield cache serve --tokens`")
+            command.hint("--token must be listed in the file passed to `icefield cache serve --tokens`")
         }
-        _ => command.hint("run it again: what is there is not sent again"),
+        _ => command.hint("retry; paths that were already uploaded are skipped"),
     }
 }

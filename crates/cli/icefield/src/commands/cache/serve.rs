@@ -93,7 +93,7 @@ pub(super) fn run(arguments: ServeArgs) -> Result<u8, CommandError> {
         let (cache, _alone) = cache(arguments, keyring.as_ref())?;
         let server = Server::bind(address, cache).await.map_err(|error| {
             CommandError::caused_by(format!("cannot listen on {address}"), &error)
-                .hint("--listen ADDRESS:PORT names another one")
+                .hint("choose another address with --listen ADDRESS:PORT")
         })?;
         output::line(&format!("serving on {scheme}://{}", server.address()))?;
         server
@@ -124,8 +124,8 @@ fn cache(arguments: ServeArgs, keyring: Option<&Keyring>) -> Result<(Cache, Opti
     let takes = arguments.tokens.is_some() || !arguments.upstream.is_empty() || !arguments.peer.is_empty();
     let alone = match &directory {
         Some(directory) if takes => Some(directory.sweep().map_err(|error| {
-            CommandError::caused_by("the directory cannot take uploads", &error)
-                .hint("a directory is written to by one `icefield cache serve` at a time")
+            CommandError::caused_by("cannot open the cache directory for uploads", &error)
+                .hint("only one `icefield cache serve` can write to a directory at a time")
         })?),
         _ => None,
     };
@@ -140,7 +140,7 @@ fn cache(arguments: ServeArgs, keyring: Option<&Keyring>) -> Result<(Cache, Opti
     };
     let tokens = arguments.tokens.as_deref().map(read).transpose()?.map(|text| Tokens::read(&text));
     if tokens.as_ref().is_some_and(Tokens::is_empty) {
-        return Err(CommandError::new("there is no token in the file of --tokens").hint("write one a line"));
+        return Err(CommandError::new("the --tokens file contains no token").hint("list one token per line"));
     }
     let keys = arguments.key.iter().map(|path| secret_key(path)).collect::<Result<_, _>>()?;
     let limits = Limits { max_nar_size: arguments.max_nar_size.get(), ..Limits::default() };
@@ -173,27 +173,27 @@ fn peers(arguments: &ServeArgs, keyring: Option<&Keyring>) -> Result<Option<Peer
 
 fn keyring(directory: &PathBuf) -> Result<Keyring, CommandError> {
     let held = IdentityDirectory::new(directory).load();
-    let held = held.map_err(|error| CommandError::caused_by("the identity cannot be used", &error))?;
-    let held = held.ok_or_else(|| CommandError::new(format!("there is no identity in {}", directory.display())))?;
+    let held = held.map_err(|error| CommandError::caused_by("cannot load the identity", &error))?;
+    let held = held.ok_or_else(|| CommandError::new(format!("no identity found in {}", directory.display())))?;
     Ok(Keyring::new(held))
 }
 
 fn security(arguments: &ServeArgs, keyring: Option<Keyring>) -> Result<Security, CommandError> {
     if let (Some(chain), Some(key)) = (&arguments.certificate, &arguments.certificate_key) {
         let config = certificate_config(&read(chain)?, &read(key)?)
-            .map_err(|error| CommandError::caused_by(format!("{} cannot be used", chain.display()), &error))?;
+            .map_err(|error| CommandError::caused_by(format!("cannot use {}", chain.display()), &error))?;
         return Ok(Security::Certificate(config));
     }
     match keyring {
         Some(keyring) => Ok(Security::Keyring(keyring)),
         None if arguments.listen.ip().is_loopback() => Ok(Security::Plain),
-        None => Err(CommandError::new(format!("{} is open to other machines, so it needs TLS", arguments.listen))
-            .hint("--certificate FILE --certificate-key FILE, or --identity DIR of a cluster's node")),
+        None => Err(CommandError::new(format!("{} is reachable from other machines, so it needs TLS", arguments.listen))
+            .hint("pass --certificate FILE --certificate-key FILE, or a cluster node's --identity DIR")),
     }
 }
 
 fn peer(text: &str) -> Result<(Name, String, String), String> {
-    let wrong = || "write it like n2=http://10.0.0.2:7790@zone-a; the zone may be left out".to_owned();
+    let wrong = || "expected NAME=URL[@ZONE], such as n2=http://10.0.0.2:7790@zone-a".to_owned();
     let (name, rest) = text.split_once('=').ok_or_else(wrong)?;
     let (url, zone) = rest.rsplit_once('@').unwrap_or((rest, ""));
     let name = Name::new(name).map_err(|error| error.to_string())?;

@@ -32,8 +32,8 @@ impl StoreArgs {
             }
         };
         if !real.is_dir() {
-            return Err(CommandError::new(format!("there is no Nix store in {}", real.display()))
-                .hint("--store-root ROOT names the root of another one"));
+            return Err(CommandError::new(format!("no Nix store found in {}", real.display()))
+                .hint("select another store with --store-root ROOT"));
         }
         Ok(NixStore::new(Nix::new(&self.nix, store), dir, real))
     }
@@ -43,28 +43,28 @@ impl StoreArgs {
 pub(super) fn store_dir() -> Result<StoreDir, CommandError> {
     let Some(text) = variable("NIX_STORE_DIR") else { return Ok(StoreDir::default()) };
     let store = text.to_string_lossy().parse::<StoreDir>();
-    store.map_err(|error| CommandError::caused_by("NIX_STORE_DIR is not the directory of a store", &error))
+    store.map_err(|error| CommandError::caused_by("NIX_STORE_DIR is not a valid store directory", &error))
 }
 
 /// Opens the cache in an existing directory.
 pub(super) fn existing(path: &Path) -> Result<Directory, CommandError> {
     if !path.join("nix-cache-info").is_file() {
-        return Err(CommandError::new(format!("{} is no Nix binary cache", path.display()))
-            .hint("a cache is a directory with the file nix-cache-info; `icefield cache push --to DIR` makes one"));
+        return Err(CommandError::new(format!("{} is not a Nix binary cache", path.display()))
+            .hint("a cache directory contains nix-cache-info; create one with `icefield cache push --to DIR`"));
     }
     open(path, None)
 }
 
 pub(crate) fn open(path: &Path, store: Option<&StoreDir>) -> Result<Directory, CommandError> {
-    Directory::open(path, store).map_err(|error| CommandError::caused_by("the cache cannot be opened", &error))
+    Directory::open(path, store).map_err(|error| CommandError::caused_by("cannot open the cache", &error))
 }
 
 /// Reads a secret key from a file.
 pub(crate) fn secret_key(path: &Path) -> Result<SecretKey, CommandError> {
     let text = read(path)?;
     text.parse().map_err(|error| {
-        CommandError::caused_by(format!("{} is no secret key", path.display()), &error)
-            .hint("`icefield cache key generate NAME --out FILE` makes one")
+        CommandError::caused_by(format!("{} is not a secret key", path.display()), &error)
+            .hint("create one with `icefield cache key generate NAME --out FILE`")
     })
 }
 

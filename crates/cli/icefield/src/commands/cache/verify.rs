@@ -30,7 +30,7 @@ pub(super) fn run(arguments: &VerifyArgs) -> Result<u8, CommandError> {
     let directory = existing(&arguments.dir)?;
     let verification = directory
         .verify(&arguments.trusted_key, arguments.repair)
-        .map_err(|error| CommandError::caused_by(format!("{} cannot be read", arguments.dir.display()), &error))?;
+        .map_err(|error| CommandError::caused_by(format!("cannot read {}", arguments.dir.display()), &error))?;
     let bad = verification.bad.len();
     if arguments.json.json {
         output::json(&verification)?;
@@ -42,7 +42,7 @@ pub(super) fn run(arguments: &VerifyArgs) -> Result<u8, CommandError> {
         let paths = count(verification.paths as u64, "path");
         let size = size(verification.bytes);
         let errors = count(bad as u64, "mistake");
-        output::line(&format!("{paths} ({size}) looked at, {errors}"))?;
+        output::line(&format!("{paths} ({size}) checked, {errors}"))?;
     }
     Ok(u8::from(bad > 0))
 }

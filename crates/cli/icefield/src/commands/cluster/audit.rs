@@ -59,15 +59,15 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &AuditArgs) -> Result<u8, Co
 
 fn verify(entries: &[AuditEntry]) -> Result<u8, CommandError> {
     AuditEntry::verify(entries).map_err(|broken| {
-        CommandError::caused_by("the audit log is not what was written", &broken)
+        CommandError::caused_by("audit log verification failed", &broken)
             .hint("compare it with another server's audit.jsonl, and with `icefield cluster audit`")
     })?;
     match (entries.first(), entries.last()) {
         (Some(first), Some(last)) => output::line(&format!(
-            "entries {} to {} are as they were written and follow each other; the last hash is {}",
+            "entries {} to {} form an intact hash chain; the last hash is {}",
             first.number, last.number, last.hash
         ))?,
-        _ => output::line("there are no entries")?,
+        _ => output::line("the audit log is empty")?,
     }
     Ok(0)
 }
@@ -80,7 +80,7 @@ fn read(path: &Path) -> Result<Vec<AuditEntry>, CommandError> {
     for (number, line) in (1..).zip(BufReader::new(file).lines()) {
         let line = line.map_err(|error| failed(&error))?;
         let entry = serde_json::from_str(&line).map_err(|error| {
-            let message = format!("line {number} of {} is not an entry of the audit log", path.display());
+            let message = format!("line {number} of {} is not a valid audit entry", path.display());
             CommandError::caused_by(message, &error)
         })?;
         entries.push(entry);

@@ -38,7 +38,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &BackupArgs) -> Result<u8, C
     let after = arguments.key_out.as_ref().map(|_| runtime.block_on(key(&client))).transpose()?.flatten();
     if before.as_ref().map(RecoveryKey::reveal) != after.as_ref().map(RecoveryKey::reveal) {
         return Err(
-            CommandError::new("the key of the secrets was changed meanwhile; nothing was written").hint("run it again")
+            CommandError::new("the encryption key was rotated during the backup; nothing was written").hint("retry the backup")
         );
     }
     let path = arguments.file.display();
@@ -48,17 +48,17 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &BackupArgs) -> Result<u8, C
         _ => None,
     };
     file.finish(&content)?;
-    output::line(&format!("{path} holds the state of the cluster ({})", size(content.len() as u64)))?;
+    output::line(&format!("saved the cluster state to {path} ({})", size(content.len() as u64)))?;
     match (&arguments.key_out, key_path) {
         (Some(_), Some(path)) => {
             let path = path.display();
-            output::line(&format!("{path} holds the key to what is sealed in it: keep it apart from the backup"))?;
+            output::line(&format!("saved the decryption key to {path}; store it separately from the backup"))?;
         }
-        (Some(_), None) => output::line("nothing in it is sealed, so there is no key to it")?,
+        (Some(_), None) => output::line("the backup contains nothing encrypted, so no key is needed")?,
         (None, _) if !runtime.block_on(has_secrets(&client))? => {}
         (None, _) => output::line(
-            "its secrets and the private key of its certificate authority are sealed: `icefield cluster backup --key-out KEY` also \
-             writes what opens them; without that, a restore makes a new authority and every machine joins again",
+            "secrets and the CA's private key are encrypted in the backup: `icefield cluster backup --key-out KEY` also saves the \
+             decryption key; without it, a restore creates a new CA and every machine must rejoin",
         )?,
     }
     Ok(0)
@@ -75,7 +75,7 @@ async fn key(client: &Client) -> Result<Option<RecoveryKey>, CommandError> {
     let answer = client.backup_key(&BackupKeyRequest { public: own.public().to_string() }).await?;
     let Some(sealed) = answer.sealed else { return Ok(None) };
     let key = RecoveryKey::answered(&own, &sealed);
-    key.map(Some).map_err(|error| CommandError::caused_by("the key of the secrets cannot be read", &error))
+    key.map(Some).map_err(|error| CommandError::caused_by("cannot read the encryption key", &error))
 }
 
 /// A new file that only this user can read. It is removed again unless it is finished.
@@ -90,7 +90,7 @@ impl<'a> NewFile<'a> {
         let file = File::options().write(true).create_new(true).mode(0o600).open(path).map_err(|error| {
             let failed = CommandError::caused_by(format!("cannot write {}", path.display()), &error);
             match error.kind() {
-                ErrorKind::AlreadyExists => failed.hint("existing files are not overwritten; name another file"),
+                ErrorKind::AlreadyExists => failed.hint("existing files are not overwritten; choose another name"),
                 _ => failed,
             }
         })?;

@@ -26,8 +26,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &HistoryArgs) -> Result<u8, 
     if let Some(name) = part {
         releases = runtime.block_on(client.call(GetReleases, [name], &()))?.releases;
         if releases.is_empty() {
-            return Err(CommandError::new(format!("there is no stack {name}"))
-                .hint("`icefield stack list` shows those of teams"));
+            return Err(CommandError::new(format!("stack {name} not found"))
+                .hint("list stacks with `icefield stack list`"));
         }
         // The cluster's list is shared by all teams, so it may have lost some.
         history.kept = releases.iter().map(|release| release.entry.version).collect();

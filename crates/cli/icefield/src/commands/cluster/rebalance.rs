@@ -92,7 +92,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RebalanceArgs) -> Result<u8
     connect::runtime()?.block_on(async {
         if arguments.stop {
             client.rebalance_stop().await?;
-            output::line("nothing is being rebalanced any more, and no room is reserved")?;
+            output::line("rebalancing stopped and reserved capacity released")?;
             return Ok(0);
         }
         let proposal = match arguments.solver.unwrap_or(SolverArg::BuiltIn(SolverChoice::default())) {
@@ -155,7 +155,7 @@ async fn start(client: &Client, proposal: RebalanceProposal, arguments: &Rebalan
         return Ok(0);
     }
     if arguments.no_wait {
-        output::line("started; `icefield status` shows how far it is")?;
+        output::line("started; check progress with `icefield status`")?;
         return Ok(0);
     }
     follow(client, last, arguments.timeout.duration()).await
@@ -168,8 +168,8 @@ async fn follow(client: &Client, last: u64, limit: Duration) -> Result<u8, Comma
     loop {
         let left = limit.saturating_sub(start.elapsed());
         if left.is_zero() {
-            let message = format!("not all replicas have moved after {:.1} s", limit.as_secs_f64());
-            return Err(CommandError::new(message).hint("the cluster goes on; `icefield cluster rebalance --stop` ends it"));
+            let message = format!("timed out after {:.1} s waiting for replicas to move", limit.as_secs_f64());
+            return Err(CommandError::new(message).hint("rebalancing continues; cancel it with `icefield cluster rebalance --stop`"));
         }
         let Some(status) = statuses.next(left.min(Duration::from_secs(1))).await? else { continue };
         if let Some(rebalance) = status.rebalance {

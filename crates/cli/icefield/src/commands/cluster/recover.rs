@@ -47,12 +47,12 @@ pub(crate) fn run(arguments: &RecoverArgs) -> Result<u8, CommandError> {
         output::line(DATA_LOSS_WARNING)?;
         output::line("")?;
         output::line(&format!(
-            "{} is that of server {}, which knows the state as of version {}.",
+            "{} belongs to server {}, which has the state as of version {}.",
             data.display(),
             known.server,
             known.version
         ))?;
-        return Err(CommandError::new("nothing has been done").hint("--yes does it"));
+        return Err(CommandError::new("nothing was changed").hint("use --yes to proceed"));
     }
     let aside = unused_path(data);
     let kept = DirectoryDisk::open(aside.clone()).map_err(|error| failed(&error))?;
@@ -60,16 +60,16 @@ pub(crate) fn run(arguments: &RecoverArgs) -> Result<u8, CommandError> {
     let recovered = icefield_raft::recover(&disk, &api, icefield_raft::new_group(), Clock::start().now(), &kept)
         .map_err(|error| failed(&error))?;
     output::line(&format!(
-        "{} is a cluster of one server now, with the state as of version {}{}",
+        "{} is now a single-server cluster, with the state as of version {}{}",
         data.display(),
         recovered.version,
         match recovered.unconfirmed {
             0 => String::new(),
-            1 => "; one entry of its log was not known to be agreed on and is in force now".to_owned(),
-            count => format!("; {count} entries of its log were not known to be agreed on and are in force now"),
+            1 => "; applied one possibly uncommitted log entry".to_owned(),
+            count => format!("; applied {count} possibly uncommitted log entries"),
         }
     ))?;
-    output::line(&format!("its files as they were are in {}", aside.display()))?;
+    output::line(&format!("the original files are saved in {}", aside.display()))?;
     Ok(0)
 }
 

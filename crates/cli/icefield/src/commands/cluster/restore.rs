@@ -60,14 +60,14 @@ pub(crate) fn run(arguments: &RestoreArgs) -> Result<u8, CommandError> {
     let me = Member::new(name, format!("https://{listen}"));
     let restored = icefield_server::restore(&disk, me, icefield_raft::new_group(), &content, secrets);
     let restored = restored.map_err(|error| failed(&error))?;
-    output::line(&format!("{} holds the state as of version {}", data.display(), restored.version))?;
+    output::line(&format!("restored {} to the state as of version {}", data.display(), restored.version))?;
     output::line(&format!(
-        "start its server with --name {name} --listen {listen}; an installed one must own the files"
+        "start the server with --name {name} --listen {listen}; if it runs as a system service, its user must own the files"
     ))?;
     if restored.orphaned_ca {
         output::line(&format!(
-            "it will have another certificate authority: log in with {} once it runs, let each machine join again \
-             (`icefield install --rejoin`), and give people new tokens (`icefield auth token rotate NAME`)",
+            "the cluster will have a new CA: log in with {} once it runs, rejoin each machine (`icefield install --rejoin`), and \
+             issue new user tokens (`icefield auth token rotate NAME`)",
             data.join("admin-token").display()
         ))?;
     }

@@ -48,7 +48,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &SecurityArgs) -> Result<u8,
     } else {
         output::print(&render::hardening(&findings))?;
         if hidden > 0 {
-            output::print_to_stderr(&format!("{hidden} processes belong to others; root sees all\n"));
+            output::print_to_stderr(&format!("skipped {hidden} processes of other users; run as root to check them\n"));
         }
     }
     Ok(u8::from(findings.iter().any(|finding| finding.outcome == Outcome::Fail)))
@@ -56,16 +56,16 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &SecurityArgs) -> Result<u8,
 
 /// Checks the cluster that the user is logged in to. If that is not possible, the finding says why.
 fn cluster_findings(cluster: &ClusterArgs) -> Vec<Finding> {
-    let skipped = |reason: String| vec![Finding::skipped("3", "The cluster's own settings are in order", reason)];
+    let skipped = |reason: String| vec![Finding::skipped("3", "The cluster's settings are secure", reason)];
     let client = match connect::require(cluster) {
         Ok(client) => client,
-        Err(_) => return skipped("no cluster is known here: log in as an admin (icefield login URL)".into()),
+        Err(_) => return skipped("no cluster found: log in as an admin (icefield login URL)".into()),
     };
     let facts = connect::runtime().map(|runtime| runtime.block_on(fetch_facts(&client)));
     match facts {
         Ok(Ok(facts)) => hardening::check_cluster(&facts, connect::now()),
-        Ok(Err(error)) => skipped(format!("the cluster does not answer that: {error}")),
-        Err(_) => skipped("the cluster cannot be asked".into()),
+        Ok(Err(error)) => skipped(format!("cluster request failed: {error}")),
+        Err(_) => skipped("cannot query the cluster".into()),
     }
 }
 

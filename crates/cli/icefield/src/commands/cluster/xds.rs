@@ -86,7 +86,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &XdsArgs) -> Result<u8, Comm
     connect::runtime()?.block_on(async {
         let name = full_name(&client, &arguments.gateway).await?;
         let spec = client.spec().await?.filter(|spec| spec.gateways().any(|(own, _)| *own == name));
-        let spec = spec.ok_or_else(|| CommandError::new(format!("there is no gateway {name}")))?;
+        let spec = spec.ok_or_else(|| CommandError::new(format!("gateway {name} not found")))?;
         let mut source =
             GatewayWatcher { client, name, address: arguments.address, spec, endpoints: BTreeMap::new(), mark: None, notes: Vec::new() };
         source.watch_endpoints().await?;
@@ -96,7 +96,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &XdsArgs) -> Result<u8, Comm
             .map_err(|error| CommandError::caused_by(format!("cannot listen on {}", arguments.listen), &error))?;
         let resources = watch::Sender::new(Arc::new(source.resources()));
         let router = Router::new().route("/v3/{kind}", post(discover)).with_state((resources.subscribe(), Arc::default()));
-        output::line(&format!("the gateway {} is served by xDS at {}", source.name, listener.local_addr()?))?;
+        output::line(&format!("serving xDS for gateway {} at {}", source.name, listener.local_addr()?))?;
         tokio::select! {
             () = icefield_listen::serve(listener, Security::Plain, LIMITS, Arc::new(XdsHost(router)), std::future::pending()) => {}
             () = source.run(&resources) => {}
@@ -168,7 +168,7 @@ impl GatewayWatcher {
                 self.log_warnings();
             }
             if let Err(error) = result {
-                tracing::warn!("Envoy keeps what it has: {error}");
+                tracing::warn!("Envoy keeps its current config: {error}");
                 sleep(ROUTE_POLL_INTERVAL).await;
             }
             let old = Arc::clone(&served.borrow());
@@ -214,7 +214,7 @@ impl Offers {
         };
         if count == 5 {
             tracing::warn!(
-                "Envoy refuses the new {kind}, and keeps the old one; its log says why. Are the files in secrets/ there?"
+                "Envoy rejected the new {kind} and keeps the old one; check its log, and that the files in secrets/ exist"
             );
         }
         if count > 3 {
@@ -237,7 +237,7 @@ async fn discover(
         _ => return Err(StatusCode::NOT_FOUND),
     };
     if let Some(reason) = &request.error_detail {
-        tracing::warn!("Envoy has refused {kind}: {:.500}", reason.to_string());
+        tracing::warn!("Envoy rejected {kind}: {:.500}", reason.to_string());
     }
     let type_url = format!("type.googleapis.com/envoy.config.{message}");
     let is_requested =

@@ -72,7 +72,7 @@ impl SshdKeyArgs {
         let key: SshKey =
             format!("{} {}", self.kind, self.key).parse().map_err(|error| CommandError::new(format!("{error}")))?;
         let code = call_socket(&self.socket, key.clone(), command);
-        Ok((key, code.map_err(|error| CommandError::caused_by("the git endpoint does not answer", &error))?))
+        Ok((key, code.map_err(|error| CommandError::caused_by("cannot reach the git endpoint", &error))?))
     }
 }
 

@@ -56,11 +56,11 @@ impl EndpointArgs {
 
     /// Reads the server's identity, which the server renews.
     pub(super) fn identity(&self) -> Result<KeyringContent, CommandError> {
-        let failed = || format!("{} has no identity of a server", self.data.display());
+        let failed = || format!("no server identity found in {}", self.data.display());
         let found =
             IdentityDirectory::new(&self.data).load().map_err(|error| CommandError::caused_by(failed(), &error))?;
         found.ok_or_else(|| {
-            CommandError::new(failed()).hint("--data names the directory of a server that has joined its cluster")
+            CommandError::new(failed()).hint("--data must be the data directory of a server that has joined its cluster")
         })
     }
 
@@ -68,8 +68,8 @@ impl EndpointArgs {
     pub(super) fn connections(&self, cluster: &ClusterArgs) -> Result<(Connections, Option<Keyring>), CommandError> {
         let named = connect::server_urls(&cluster.server)?;
         if named.is_empty() {
-            return Err(CommandError::new("no server is named")
-                .hint("--server https://ADDRESS:PORT names the one of this machine"));
+            return Err(CommandError::new("no server specified")
+                .hint("pass this machine's server with --server https://ADDRESS:PORT"));
         }
         if let Some(file) = &self.plain {
             let http = Http::local(HttpOptions::default(), &connect::read_local_token(file)?);

@@ -81,7 +81,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &GitServeArgs) -> Result<u8,
             while !endpoint.is_idle() || std::env::current_exe().is_ok_and(|program| program.exists()) {
                 tokio::time::sleep(CERT_RELOAD_INTERVAL).await;
             }
-            tracing::info!("the program was replaced, so this process ends");
+            tracing::info!("the binary was replaced; exiting");
             Ok(0)
         };
         // Also during the start, which needs the cluster: after a long time off, the server has yet to replace its certificate.
@@ -105,7 +105,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &GitServeArgs) -> Result<u8,
 pub(crate) fn check_tools() -> Result<(), CommandError> {
     for (program, package) in [("git", "git"), ("bwrap", "bubblewrap"), ("unshare", "util-linux")] {
         if Command::new(program).arg("--version").output().is_err() {
-            return Err(CommandError::new(format!("pushes need the program {program}"))
+            return Err(CommandError::new(format!("{program} is required for pushes, but is not installed"))
                 .hint(format!("Debian: apt install {package}")));
         }
     }
@@ -129,7 +129,7 @@ async fn start(
         let security = match (&arguments.certificate, &arguments.certificate_key, keyring) {
             (Some(chain), Some(key), _) => Security::Certificate(
                 certificate_config(&read_text(chain)?, &read_text(key)?)
-                    .map_err(|error| CommandError::caused_by(format!("{} cannot be used", chain.display()), &error))?,
+                    .map_err(|error| CommandError::caused_by(format!("cannot use {}", chain.display()), &error))?,
             ),
             (_, _, keyring) => keyring.map_or(Security::Plain, |keyring| Security::Rotating(keyring.server_configs())),
         };
@@ -171,7 +171,7 @@ fn open_socket(path: &Path, group: Option<&str>) -> std::io::Result<UnixListener
     let listener = listener?;
     if let Some(group) = group {
         if !Command::new("chgrp").args(["--", group]).arg(path).status()?.success() {
-            return Err(std::io::Error::other(format!("it cannot be given to the group {group}")));
+            return Err(std::io::Error::other(format!("cannot change the socket's group to {group}")));
         }
         std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o660))?;
     }

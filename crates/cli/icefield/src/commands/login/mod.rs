@@ -32,7 +32,7 @@ pub(crate) fn run(arguments: &LoginArgs) -> Result<u8, CommandError> {
     let urls = arguments.urls.iter().map(|url| connect::checked(url)).collect::<Result<Vec<_>, _>>()?;
     if !urls.iter().all(|url| url.starts_with("https://")) {
         return Err(
-            CommandError::new("a cluster that speaks plain HTTP needs no login").hint("use --server with its URL")
+            CommandError::new("a plain HTTP cluster needs no login").hint("use --server with its URL")
         );
     }
     let login = LoginFile::load()?;
@@ -68,7 +68,7 @@ pub(crate) fn log_in(urls: Vec<String>, token: &str) -> Result<(), CommandError>
     })?;
     if !trust.bundle.contains(token.authority()) {
         return Err(CommandError::new(
-            "the bundle that the cluster gave does not hold the authority that the token names",
+            "the cluster's CA bundle does not contain the CA pinned in the token",
         ));
     }
     // The URLs that the user gave are known to work from here, so they come first.
@@ -77,17 +77,17 @@ pub(crate) fn log_in(urls: Vec<String>, token: &str) -> Result<(), CommandError>
     let count = all.len();
     LoginFile::new(all, trust, token.reveal()).save()?;
     let servers = crate::render::count(count as u64, "server");
-    output::line(&format!("logged in; {} holds the token and the URLs of {servers}", LoginFile::path()?.display()))
+    output::line(&format!("logged in; updated {} with the token and the URLs of {servers}", LoginFile::path()?.display()))
 }
 
 /// Asks a person for the token, and does not show what is typed.
 fn ask_for_token(is_logged_in: bool) -> Result<String, CommandError> {
     // One of the two outputs may be a file.
     let Some(term) = [Term::stderr(), Term::stdout()].into_iter().find(Term::is_term) else {
-        return Err(CommandError::new("cannot ask for the token, because the output is not a terminal")
+        return Err(CommandError::new("cannot prompt for the token: the output is not a terminal")
             .hint("`icefield login URL < FILE` reads it from a file"));
     };
-    let or_none = if is_logged_in { " (Enter alone keeps the present one)" } else { "" };
+    let or_none = if is_logged_in { " (Enter keeps the current one)" } else { "" };
     term.write_str(&format!("Token{or_none}: "))?;
     Ok(term.read_secure_line()?)
 }

@@ -31,14 +31,14 @@ pub(super) fn run(arguments: &ConsoleArgs) -> Result<(), CommandError> {
         return output::line(&console::strip_ansi_codes(&log).replace('\r', ""));
     }
     if !io::stdin().is_terminal() {
-        return Err(CommandError::new("the console needs a terminal").hint("--log prints what it has shown"));
+        return Err(CommandError::new("the console needs a terminal").hint("use --log to print the console output"));
     }
     let mut screen = machine.console().map_err(|_| {
         CommandError::new(format!("{name} is off"))
-            .hint(format!("`icefield machine start {name}` switches it on; --log prints what it showed last"))
+            .hint(format!("start it with `icefield machine start {name}`, or use --log to print its last console output"))
     })?;
     let keyboard = screen.try_clone()?;
-    output::line(&format!("connected to {name}; press Enter for a prompt, and Ctrl-] to leave"))?;
+    output::line(&format!("connected to {name}; press Enter for a prompt, and Ctrl-] to detach"))?;
     let terminal = RawTerminal::enter()?;
     // The thread may wait for a key until the process ends.
     std::thread::spawn(move || {

@@ -144,7 +144,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &CreateArgs) -> Result<(), C
     if existing > 0 {
         let keep = if keys.is_empty() { "" } else { "; only new ones get --ssh-key" };
         output::line(&format!(
-            "{} of {} here already{keep}",
+            "{} of {} already created{keep}",
             render::count(existing.into(), "machine"),
             arguments.pool
         ))?;
@@ -206,7 +206,7 @@ impl CreateArgs {
             Bridge::SLOTS.filter(|slot| machines.iter().all(|machine| machine.settings.slot != *slot)).collect();
         if slots.len() < names.len() {
             return Err(CommandError::new(format!(
-                "at most {} machines fit into the network here",
+                "the local network supports at most {} machines",
                 Bridge::SLOTS.len()
             )));
         }
@@ -215,15 +215,15 @@ impl CreateArgs {
         let emulated = self.emulate || !has_kvm();
         if emulated && !self.emulate {
             output::line(&format!(
-                "{} KVM does not work here, so the machines are emulated and take minutes to boot; \
-                 `icefield machine console NAME --log` shows how far one is",
+                "{} KVM is unavailable, so the machines are emulated and take minutes to boot; check progress with `icefield \
+                 machine console NAME --log`",
                 style("!").yellow()
             ))?;
         }
         let bridge = site.bridge();
         let image = site.keep(image)?;
         for (((_, name), slot), form) in names.into_iter().zip(slots).zip(self.seed.iter().cycle()) {
-            let interface = "eth1".parse().expect("it is a name");
+            let interface = "eth1".parse().expect("the name is valid");
             let seed = Seed {
                 network: Some(Network {
                     interface,
@@ -316,10 +316,10 @@ async fn wait(
             None => return Ok(()),
             Some(late) if began.elapsed() > limit.duration() => {
                 return Err(CommandError::new(format!(
-                    "{} is no node after {limit}; the machines keep running",
+                    "{} did not join within {limit}; the machines keep running",
                     late.name
                 ))
-                .hint(format!("`icefield machine console {} --log` shows its boot", late.name)));
+                .hint(format!("see its boot log with `icefield machine console {} --log`", late.name)));
             }
             Some(_) => tokio::time::sleep(Duration::from_millis(500)).await,
         }

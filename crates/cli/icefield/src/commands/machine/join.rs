@@ -60,29 +60,29 @@ pub(super) struct JoinArgs {
 pub(super) fn run(arguments: JoinArgs) -> Result<u8, CommandError> {
     log_to_stderr();
     let JoinArgs { seed, data, address, port, no_setup, dmi, agent } = arguments;
-    icefield_agent::check_format(&data).map_err(|error| CommandError::caused_by("the agent cannot start", &error))?;
+    icefield_agent::check_format(&data).map_err(|error| CommandError::caused_by("cannot start the agent", &error))?;
     let boot = Boot { seed, data, address, configures_host: !no_setup, dmi };
     let Booted { node, address, servers, is_new, clock } = match connect::runtime()?.block_on(until_booted(&boot)) {
         JoinedCluster::Icefield(booted) => booted,
         JoinedCluster::Kubernetes(node) => {
-            announce(&boot, &format!("this machine is {node} of Kubernetes"));
+            announce(&boot, &format!("this machine is Kubernetes node {node}"));
             return Ok(JoinedCluster::NO_AGENT);
         }
     };
     if is_new {
         icefield_agent::accept_any_generation(&boot.data)
-            .map_err(|error| CommandError::caused_by("the agent cannot start", &error))?;
+            .map_err(|error| CommandError::caused_by("cannot start the agent", &error))?;
     }
     announce(&boot, &format!("this machine {} {node}, at {address}", if is_new { "has joined as" } else { "is" }));
     if let Some(check) = clock {
-        announce(&boot, "the clock is wrong, and is set as soon as a server answers");
+        announce(&boot, "the clock is wrong, and will be set once a server responds");
         let mut command = Command::new("systemd-run");
         command
             .args(["--quiet", "--collect", "--unit=icefield-clock"])
             .arg(crate::own_binary())
             .args(["machine", "set-clock"]);
         // It fails if it runs already, since an earlier start of the agent.
-        let _ = command.arg(serde_json::to_string(&check).expect("it has only texts and numbers")).status();
+        let _ = command.arg(serde_json::to_string(&check).expect("strings and numbers always serialize")).status();
     }
     let mut command = Command::new(crate::own_binary());
     command.args(["agent", "--node", node.as_str(), "--address", &address.to_string(), "--server", &servers.join(",")]);
@@ -98,7 +98,7 @@ pub(super) fn run(arguments: JoinArgs) -> Result<u8, CommandError> {
     }
     // The agent takes this process's place, so that systemd supervises it, and nothing of this command stays in its memory.
     let error = command.arg("--data").arg(&boot.data).args(agent).env_remove("ICEFIELD_JOIN_TOKEN").exec();
-    Err(CommandError::caused_by("the agent cannot start", &error))
+    Err(CommandError::caused_by("cannot start the agent", &error))
 }
 
 async fn until_booted(boot: &Boot) -> JoinedCluster {
@@ -143,7 +143,7 @@ fn announce(boot: &Boot, line: &str) {
 pub(super) fn set_clock(check: &str) -> Result<(), CommandError> {
     log_to_stderr();
     let check: ClockCheck =
-        serde_json::from_str(check).map_err(|error| CommandError::caused_by("no servers are named", &error))?;
+        serde_json::from_str(check).map_err(|error| CommandError::caused_by("no server specified", &error))?;
     connect::runtime()?.block_on(async {
         while check.correct().await.is_err() {
             tokio::time::sleep(BACKOFF.1).await;

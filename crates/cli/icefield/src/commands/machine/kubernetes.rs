@@ -40,8 +40,8 @@ impl KubernetesSeeder {
             }
             KubernetesRole::Worker { endpoint, credentials: None } => {
                 let authority = KubernetesCa::read(&directory)?.ok_or_else(|| {
-                    CommandError::new(format!("{} has no authority of the control plane", directory.display())).hint(
-                        "the control plane's seed comes first; if another computer has made it, copy that directory",
+                    CommandError::new(format!("{} does not contain the control plane's CA", directory.display())).hint(
+                        "create the control plane's seed first; if it was created on another computer, copy that directory",
                     )
                 })?;
                 let kubectl = Kubectl { kubeconfig: authority.write_kubeconfig(endpoint)? };

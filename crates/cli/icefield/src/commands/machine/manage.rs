@@ -75,7 +75,7 @@ pub(super) fn list(json: JsonArgs) -> Result<(), CommandError> {
         return output::json(&MachinesJson { schema: 1, machines });
     }
     if machines.is_empty() {
-        return output::line("there are no machines here; `icefield machine create POOL --on qemu` boots some");
+        return output::line("no local machines; create some with `icefield machine create POOL --on qemu`");
     }
     let mut table = Table::new(["MACHINE", "POWER", "NODE", "ADDRESS", "CORES", "MEMORY", "PID"]);
     for machine in machines {
@@ -96,7 +96,7 @@ pub(super) fn stop(name: &Name) -> Result<(), CommandError> {
     let _lock = Site::lock()?;
     let machine = Site::require()?.machine(name)?;
     machine.process().kill()?;
-    output::line(&format!("{name} is without power; `icefield machine start {name}` gives it back"))
+    output::line(&format!("{name} is powered off; start it with `icefield machine start {name}`"))
 }
 
 pub(super) fn start(name: &Name) -> Result<(), CommandError> {
@@ -104,7 +104,7 @@ pub(super) fn start(name: &Name) -> Result<(), CommandError> {
     let machine = Site::require()?.machine(name)?;
     let site = Site::start(&ClusterArgs { server: Vec::new() })?;
     if machine.process().pid().is_some() {
-        output::line(&format!("{name} is on already"))
+        output::line(&format!("{name} is already running"))
     } else {
         site.power_on(&machine)
     }

@@ -84,8 +84,8 @@ impl SshKeyArgs {
             let is_small = path.metadata().is_ok_and(|file| file.is_file() && file.len() <= Seed::MAX_SIZE as u64);
             let text = is_small.then(|| std::fs::read_to_string(path).ok()).flatten();
             keys.extend(text.and_then(|text| authorized_keys(&text)).ok_or_else(|| {
-                CommandError::new(format!("{} is not a file with public SSH keys", path.display()))
-                    .hint("name one like ~/.ssh/id_ed25519.pub")
+                CommandError::new(format!("{} is not an SSH public key file", path.display()))
+                    .hint("pass a file such as ~/.ssh/id_ed25519.pub")
             })?);
         }
         Ok(keys)
@@ -111,7 +111,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &SeedArgs) -> Result<(), Com
     let (holder, wanted) = runtime.block_on(arguments.choose(&client, &directory))?;
     let effect = match &holder {
         TokenHolder::Pool(pool) => format!("admits {}", count(pool.limit.into(), "machine")),
-        TokenHolder::Node(_) | TokenHolder::Server => format!("replaces any machine that is {} now", arguments.name),
+        TokenHolder::Node(_) | TokenHolder::Server => format!("replaces any existing machine named {}", arguments.name),
     };
     let token = runtime.block_on(join_token::create(&client, holder, arguments.ttl))?;
     let name_of = |seed: &SeedRequest| seed.node.as_ref().unwrap_or(&arguments.name).to_string();
@@ -134,7 +134,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &SeedArgs) -> Result<(), Com
     let seeds = count(wanted.len() as u64, "seed");
     let out = arguments.out.display();
     output::line(&format!(
-        "{done} {seeds} in {out}: {which}; the join token {} {effect}, and ends in {}",
+        "{done} {seeds} in {out}: {which}; the join token {} {effect}, and expires in {}",
         token.id(),
         arguments.ttl
     ))
@@ -148,7 +148,7 @@ impl SeedArgs {
         let name = &self.name;
         let pool = infrastructure.kubernetes.get(name).ok_or_else(|| {
             CommandError::new(format!("{} has no pool {name} of Kubernetes machines", file.display()))
-                .hint("for nodes of Icefield, leave out --file")
+                .hint("for Icefield nodes, omit --file")
         })?;
         let directory = SeedDirectory::new(&self.out);
         let _lock = directory.lock()?;
@@ -162,9 +162,9 @@ impl SeedArgs {
             let all = pool.count;
             let out = self.out.display();
             return Err(CommandError::new(format!(
-                "{out} has seeds for {seeded} of the {all} machines of pool {name} already"
+                "{out} already has seeds for {seeded} of the {all} machines of pool {name}"
             ))
-            .hint("for another seed, delete the directory of that machine"));
+            .hint("to regenerate a seed, delete that machine's directory"));
         }
         let endpoint = if infrastructure.role(name) == Role::ControlPlane {
             pool.endpoint().to_string().parse::<SocketAddr>().ok()
@@ -173,7 +173,7 @@ impl SeedArgs {
         };
         if let Some((endpoint, own)) = endpoint.zip(self.address).filter(|(endpoint, own)| endpoint.ip() != own.addr())
         {
-            let warning = format!("the endpoint is {endpoint}, so something must lead from there to {}", own.addr());
+            let warning = format!("the endpoint is {endpoint}, so it must route to {}", own.addr());
             output::print_to_stderr(&format!("{} {warning}\n", style("!").yellow()));
         }
         let seeder = KubernetesSeeder::new(&infrastructure_directory(&spec.cluster)?, name, pool)?;
@@ -197,16 +197,16 @@ impl SeedArgs {
         let spec = client.spec().await?;
         let spec = spec.ok_or_else(|| {
             CommandError::new("the cluster declares no machines yet")
-                .hint("`icefield apply FILE` comes first; a pool of Kubernetes machines needs --file instead")
+                .hint("run `icefield apply FILE` first; a pool of Kubernetes machines needs --file instead")
         })?;
         let is_node = !spec.pools.contains_key(name) && spec.fleet_node(name.as_str()).is_some();
         if (is_node || self.shared) && directory.has(name.as_str()) {
-            return Err(CommandError::new(format!("{} has a seed {name} already", self.out.display()))
-                .hint("delete it, or name another --out"));
+            return Err(CommandError::new(format!("{} already has a seed for {name}", self.out.display()))
+                .hint("delete it, or choose another --out"));
         }
         if is_node {
             if self.shared || self.count.is_some_and(|count| count > 1) {
-                return Err(CommandError::new(format!("{name} is one node, and --count and --shared are for pools")));
+                return Err(CommandError::new(format!("{name} is a single node; --count and --shared only apply to pools")));
             }
             let seed = SeedRequest { node: Some(name.clone()), network: self.network(name, 0)? };
             return Ok((TokenHolder::Node(Some(name.clone())), vec![seed]));
@@ -232,15 +232,15 @@ impl SeedArgs {
     fn network(&self, node: &Name, steps: u32) -> Result<Option<Network>, CommandError> {
         let Some(address) = self.address else { return Ok(None) };
         if self.gateway.is_some_and(|gateway| gateway.is_ipv4() != address.addr().is_ipv4()) {
-            return Err(CommandError::new("--address and --gateway must both be of IPv4, or both of IPv6"));
+            return Err(CommandError::new("--address and --gateway must both be IPv4 or both be IPv6"));
         }
         let first =
             Network { interface: self.interface.clone(), address, gateway: self.gateway, dns: self.dns.clone() };
         first.shifted(steps).map(Some).ok_or_else(|| {
             CommandError::new(format!(
-                "counting from {address}, {node} would get an address that no machine there can have"
+                "counting from {address}, {node} would not get a usable host address in the subnet"
             ))
-            .hint("begin at another address, or use a larger network")
+            .hint("start at another address, or use a larger subnet")
         })
     }
 }
@@ -250,7 +250,7 @@ pub(crate) async fn server_urls(client: &Client) -> Result<Vec<String>, CommandE
     let urls: Vec<String> = client.members().await?.servers.into_iter().map(|server| server.api).collect();
     if urls.iter().any(|url| !url.starts_with("https://")) {
         return Err(CommandError::new("no other machine can join a dev cluster")
-            .hint("`icefield dev --stop` ends it; --server names another cluster"));
+            .hint("stop it with `icefield dev --stop`, or select another cluster with --server"));
     }
     Ok(urls)
 }
@@ -282,18 +282,18 @@ pub(super) fn free_names(
 }
 
 fn with_prefix(text: &str) -> Result<IpNet, &'static str> {
-    text.parse().map_err(|_| "write it with the length of its network's prefix, like 10.0.0.11/24")
+    text.parse().map_err(|_| "expected CIDR notation, such as 10.0.0.11/24")
 }
 
 fn plain_url(text: &str) -> Result<String, &'static str> {
     let is_word = text.bytes().all(|letter| letter.is_ascii_alphanumeric() || b":/.-_[]".contains(&letter));
     (text.len() > 7 && text.starts_with("http://") && is_word)
         .then(|| text.to_owned())
-        .ok_or("write it like http://10.0.0.1:7780")
+        .ok_or("expected a URL such as http://10.0.0.1:7780")
 }
 
 fn zone(text: &str) -> Result<String, &'static str> {
     MachineFacts::is_zone(text)
         .then(|| text.to_owned())
-        .ok_or("a zone is 1 to 63 of letters, digits, '.', '_', '/' and '-'")
+        .ok_or("a zone must be 1 to 63 characters: letters, digits, '.', '_', '/' and '-'")
 }

@@ -35,7 +35,7 @@ pub(super) fn run(arguments: &ServeSeedsArgs) -> Result<(), CommandError> {
         let listener = listener
             .map_err(|error| CommandError::caused_by(format!("cannot listen on {}", arguments.listen), &error))?;
         output::line(&format!(
-            "handing out the seeds of {} at http://{}",
+            "serving seeds from {} at http://{}",
             arguments.directory.display(),
             listener.local_addr()?
         ))?;

@@ -68,14 +68,14 @@ impl Site {
         }
         let record = serde_json::from_slice(&fs::read(&file)?);
         let record =
-            record.map_err(|error| CommandError::caused_by(format!("{} is damaged", file.display()), &error))?;
+            record.map_err(|error| CommandError::caused_by(format!("{} is corrupt", file.display()), &error))?;
         Ok(Some(Self { directory, record }))
     }
 
     /// Opens the site, or fails if there is none.
     pub(super) fn require() -> Result<Self, CommandError> {
         Self::open()?.ok_or_else(|| {
-            CommandError::new("there are no machines here").hint("`icefield machine create POOL --on qemu` boots some")
+            CommandError::new("no local machines").hint("create some with `icefield machine create POOL --on qemu`")
         })
     }
 
@@ -86,9 +86,9 @@ impl Site {
                 Ok(())
             }
             Some(site) => {
-                Err(CommandError::new(format!("the machines here belong to the cluster at {}", site.urls().join(", ")))
+                Err(CommandError::new(format!("the local machines belong to the cluster at {}", site.urls().join(", ")))
                     .hint(
-                        "`icefield machine destroy --all` deletes them; another ICEFIELD_HOME has machines of its own",
+                        "delete them with `icefield machine destroy --all`, or set another ICEFIELD_HOME for a separate set",
                     ))
             }
             None => match LoginFile::load()? {
@@ -106,8 +106,8 @@ impl Site {
     /// Opens or creates the site, and starts its network and its own server.
     pub(super) fn start(cluster: &ClusterArgs) -> Result<Self, CommandError> {
         let no_network = |error: std::io::Error| {
-            CommandError::caused_by("the machines' network cannot be made", &error)
-                .hint("this needs root, and the program `ip` of iproute2")
+            CommandError::caused_by("cannot create the machines' network", &error)
+                .hint("this requires root and `ip` from iproute2")
         };
         let site = match Self::open()? {
             Some(site) => site,
@@ -147,7 +147,7 @@ impl Site {
         // A new server writes the token a moment before it accepts it.
         while !self.client().is_ok_and(|client| runtime.block_on(client.members()).is_ok()) {
             if server.pid().is_none() || began.elapsed() > SERVER_START {
-                return Err(CommandError::new("the machines' server has not come up").cause(server.log_tail()));
+                return Err(CommandError::new("the machines' server failed to start").cause(server.log_tail()));
             }
             std::thread::sleep(Duration::from_millis(50));
         }
@@ -166,7 +166,7 @@ impl Site {
         machine.start(&self.seeds(), &self.seed_url())?;
         let name = &machine.name;
         let address = self.bridge().address(machine.settings.slot).addr();
-        output::line(&format!("{} {name} boots, at {address}", style("…").yellow()))
+        output::line(&format!("{} {name} is booting at {address}", style("…").yellow()))
     }
 
     /// Starts the server for seeds, unless it runs.
@@ -210,7 +210,7 @@ impl Site {
     pub(super) fn machine(&self, name: &Name) -> Result<LocalMachine, CommandError> {
         let found = self.machines()?.into_iter().find(|machine| machine.name == *name);
         found.ok_or_else(|| {
-            CommandError::new(format!("there is no machine {name} here"))
+            CommandError::new(format!("local machine {name} not found"))
                 .hint("`icefield machine list` shows the machines")
         })
     }

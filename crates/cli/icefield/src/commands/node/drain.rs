@@ -60,7 +60,7 @@ pub(super) async fn run(client: &Client, arguments: &DrainArgs) -> Result<u8, Co
     tokio::select! {
         followed = follow(client, node, timeout.map(Millis::duration)) => followed,
         _ = tokio::signal::ctrl_c() => {
-            output::line(&format!("the drain goes on; `icefield node uncordon {node}` ends it"))?;
+            output::line(&format!("the drain continues; cancel it with `icefield node uncordon {node}`"))?;
             Ok(apply::INTERRUPTED)
         }
     }
@@ -93,9 +93,9 @@ async fn follow(client: &Client, node: &Name, limit: Option<Duration>) -> Result
         let left = limit.map_or(Duration::MAX, |limit| limit.saturating_sub(start.elapsed()));
         if left.is_zero() {
             let message =
-                format!("node {node} is not empty after {:.1} s; the drain goes on", start.elapsed().as_secs_f64());
+                format!("node {node} is not empty after {:.1} s; the drain continues", start.elapsed().as_secs_f64());
             let hint = format!(
-                "`icefield node drain {node} --wait` follows it again, `icefield node uncordon {node}` ends it"
+                "keep waiting with `icefield node drain {node} --wait`, or cancel with `icefield node uncordon {node}`"
             );
             let error = CommandError::new(message).code(apply::UNFINISHED).hint(hint);
             return Err(printed.into_iter().fold(error, CommandError::cause));
@@ -112,7 +112,7 @@ fn is_finished(report: &DrainReport) -> Result<bool, CommandError> {
         // The agent of a lost node cannot report that everything has stopped.
         NodeState::Lost => Ok(report.replicas.is_empty()),
         state => {
-            let message = format!("node {} is {state} by now, so its drain is not followed", report.node);
+            let message = format!("node {} is now {state}; no longer waiting for the drain", report.node);
             Err(CommandError::new(message))
         }
     }

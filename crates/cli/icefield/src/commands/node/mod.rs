@@ -130,7 +130,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &NodeArgs) -> Result<u8, Com
     match action {
         NodeAction::Remove | NodeAction::ForceRemove => output::line(&format!("node {node} is removed"))?,
         NodeAction::Rollback => {
-            output::line(&format!("node {node} goes back; `icefield node history {node}` shows what became of it"))?
+            output::line(&format!("node {node} is rolling back; check the result with `icefield node history {node}`"))?
         }
         _ => print_state(&status)?,
     }
@@ -147,7 +147,8 @@ async fn confirm_waiting_replicas(client: &Client, node: &Name) -> Result<(), Co
         return Ok(());
     }
     output::line(&format!(
-        "{} will wait for the data on {node}; `icefield volume move` takes it along first, and `icefield volume release` gives it up",
+        "{} will wait for the data on {node}; migrate it first with `icefield volume move`, or abandon it with `icefield volume \
+         release`",
         owners.join(", ")
     ))?;
     match apply::confirmed(&format!("Remove {node}?"))? {
@@ -161,7 +162,7 @@ pub(super) fn print_state(status: &NodeStatus) -> Result<(), CommandError> {
     let node = &status.name;
     output::line(&match status.state {
         NodeState::Undeclared => {
-            format!("no spec declares node {node}, so nothing is placed there in any case")
+            format!("node {node} is not in the spec, so nothing is scheduled on it anyway")
         }
         state => format!("node {node} is {state}"),
     })?;

@@ -31,7 +31,7 @@ pub(crate) fn run(client: &Client, arguments: &ShowArgs) -> Result<u8, CommandEr
     })?;
     let (Some(spec), Some(generation)) = (spec, generation) else {
         return Err(CommandError::new(format!("node {node} has no generation"))
-            .hint("`icefield node list` shows the nodes there are"));
+            .hint("`icefield node list` shows the nodes"));
     };
     let Some(target) = arguments.target else {
         output::json(&generation)?;
@@ -40,7 +40,7 @@ pub(crate) fn run(client: &Client, arguments: &ShowArgs) -> Result<u8, CommandEr
     let plans = [generation.config];
     let [plan] = &plans;
     let inexpressible = |error: EmitError| {
-        CommandError::new(error.to_string()).hint(format!("`icefield node show {node}` shows all of it as JSON"))
+        CommandError::new(error.to_string()).hint(format!("`icefield node show {node}` prints the full config as JSON"))
     };
     let emitter = Emitter::new(target, &spec, &plans, icefield_template::render).map_err(inexpressible)?;
     let own = emitter.node(plan).map_err(inexpressible)?;

@@ -43,7 +43,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &CpArgs) -> Result<u8, Comma
             return Err(CommandError::new("both paths are on replicas").hint("copy to this machine first"));
         }
         (None, None) => {
-            return Err(CommandError::new("both paths are on this machine").hint("name a replica like web/0:PATH"));
+            return Err(CommandError::new("both paths are on this machine").hint("specify a path in a replica, such as web/0:PATH"));
         }
     };
     let client = connect::require(cluster)?;
@@ -85,7 +85,7 @@ async fn download(client: &Client, replica: &ReplicaId, path: &str, to: &Path) -
     let unpacked = unpacked.map_err(io::Error::other)?;
     let unpacked = unpacked.map_err(|error| CommandError::new(error.to_string()))?;
     let code = finish(replica, ended?)?;
-    output::line(&format!("{} copied, {} in all", files(unpacked.files), icefield_spec::Bytes::new(unpacked.bytes)))?;
+    output::line(&format!("{} copied, {} in total", files(unpacked.files), icefield_spec::Bytes::new(unpacked.bytes)))?;
     Ok(code)
 }
 
@@ -97,7 +97,7 @@ async fn upload(client: &Client, replica: &ReplicaId, from: PathBuf, path: &str)
     let (sender, chunks) = mpsc::channel(4);
     let packing = tokio::task::spawn_blocking(move || {
         let skipped = |path: &Path, error: &io::Error| {
-            output::print_to_stderr(&format!("{} is left out: {error}\n", path.display()));
+            output::print_to_stderr(&format!("{} is skipped: {error}\n", path.display()));
         };
         let packed = icefield_archive::pack(&from, StreamWriter(sender.clone()), skipped);
         if let Err(error) = packed {
@@ -125,12 +125,12 @@ fn finish(replica: &ReplicaId, (code, errors): (u8, String)) -> Result<u8, Comma
             output::print_to_stderr(&format!("{errors}\n"));
             Ok(1)
         }
-        _ => Err(CommandError::new(format!("nothing more was copied, because of {replica}")).cause(errors)),
+        _ => Err(CommandError::new(format!("the copy from {replica} was aborted")).cause(errors)),
     }
 }
 
 fn left_out(path: &str) -> String {
-    format!("{path} is left out: it is a link that leads out of the copy, or neither a file nor a directory\n")
+    format!("{path} is skipped: it is a special file, or a symlink that points outside the copy\n")
 }
 
 fn files(number: u64) -> String {

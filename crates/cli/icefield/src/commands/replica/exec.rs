@@ -74,7 +74,7 @@ async fn execute(client: &Client, replica: &ReplicaId, arguments: &ExecArgs) -> 
         }
     };
     if replica_exited {
-        output::print_to_stderr(&format!("{replica} has ended, and the command with it\n"));
+        output::print_to_stderr(&format!("{replica} stopped, which terminated the command\n"));
     }
     Ok(code)
 }

@@ -51,12 +51,12 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &PortForwardArgs) -> Result<
     connect::runtime()?.block_on(async {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, local)).await.map_err(|error| {
             CommandError::caused_by(format!("cannot listen on 127.0.0.1:{local}"), &error)
-                .hint("name another port, or none")
+                .hint("choose another local port, or omit it")
         })?;
         let forwarder =
             Forwarder { client, replica: arguments.replica.clone(), port: port.to_owned(), session: Mutex::default() };
         forwarder.session().await?;
-        output::line(&format!("{} is port {port} of {}", listener.local_addr()?, arguments.replica))?;
+        output::line(&format!("{} forwards to port {port} of {}", listener.local_addr()?, arguments.replica))?;
         let forwarder = Arc::new(forwarder);
         loop {
             match listener.accept().await {
@@ -64,7 +64,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &PortForwardArgs) -> Result<
                     tokio::spawn(Arc::clone(&forwarder).forward(connection));
                 }
                 Err(error) => {
-                    output::print_to_stderr(&format!("a connection was not accepted: {error}\n"));
+                    output::print_to_stderr(&format!("cannot accept a connection: {error}\n"));
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
@@ -111,7 +111,7 @@ impl Forwarder {
             };
             // A node that has lost its power says nothing.
             let connected = tokio::time::timeout(CONNECT_TIMEOUT, session.connect()).await;
-            match connected.unwrap_or_else(|_| Err(SessionError::Refused("the replica does not answer".into()))) {
+            match connected.unwrap_or_else(|_| Err(SessionError::Refused("timed out connecting to the replica".into()))) {
                 Ok(mut other) => {
                     // Either side may break the connection off at any time.
                     let _: io::Result<_> = tokio::io::copy_bidirectional(&mut connection, &mut other).await;

@@ -19,14 +19,14 @@ pub(super) async fn choose(client: &Client, written: &str) -> Result<ReplicaId, 
     let Some(found) = status.services.iter().find(|known| known.name == service) else {
         if status.jobs.iter().any(|job| job.name == service) {
             return Err(
-                CommandError::new(format!("{service} is a job")).hint("name one of its attempts, such as JOB/0")
+                CommandError::new(format!("{service} is a job")).hint("specify an attempt, such as JOB/0")
             );
         }
         return Err(unknown_service(written, status.services.iter().map(|known| known.name.as_str())));
     };
     let index = healthy(found).ok_or_else(|| {
         CommandError::new(format!("no replica of {service} is healthy"))
-            .hint(format!("`icefield status {service}` shows them; name one, such as {service}/0"))
+            .hint(format!("list replicas with `icefield status {service}`, and specify one, such as {service}/0"))
     })?;
     let replica = found.replicas.iter().find(|replica| replica.index == index);
     let node = replica.and_then(|replica| replica.node.as_ref()).map(ToString::to_string).unwrap_or_default();

@@ -41,7 +41,7 @@ pub(crate) async fn export(client: &Client, arguments: &ExportArgs) -> Result<u8
     let is_output = arguments.file == Path::new("-");
     if is_output && io::stdout().is_terminal() {
         return Err(
-            CommandError::new("an archive is nothing for a terminal").hint("name a file, or redirect the output")
+            CommandError::new("refusing to use a terminal for an archive").hint("specify a file, or redirect the output")
         );
     }
     // A file that is not complete must not look like one that is.

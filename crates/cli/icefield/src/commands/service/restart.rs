@@ -56,7 +56,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RestartArgs) -> Result<u8, 
         let service = &full_name(&client, service).await?;
         if let Err(error) = client.rollout(service, action).await {
             if is_job(&client, service).await {
-                return Err(CommandError::new(format!("{service} is a job, and runs to its end"))
+                return Err(CommandError::new(format!("{service} is a job and cannot be restarted"))
                     .hint(format!("`icefield job run {service}` runs it again")));
             }
             return Err(explained(&client, service, error).await);
@@ -74,16 +74,16 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RestartArgs) -> Result<u8, 
 /// Returns the progress of the restart of a whole service.
 fn service_state(service: &ServiceStatus) -> WaitState {
     let name = &service.name;
-    let Some(rollout) = &service.rollout else { return WaitState::Failed(format!("{name} is gone")) };
+    let Some(rollout) = &service.rollout else { return WaitState::Failed(format!("{name} was removed")) };
     match (rollout.restarted, rollout.state) {
         (Some(_), _) if rollout.paused => WaitState::NeedsApproval(format!("{name}: {}", rollout.message)),
         (Some(_), _) => WaitState::in_progress(service),
         (None, RolloutState::Failed) => WaitState::Failed(format!("{name}: {}", rollout.message)),
         (None, RolloutState::Progressing | RolloutState::RollingBack) => {
-            WaitState::Done(format!("{name} goes to another revision, which starts all its replicas anew"))
+            WaitState::Done(format!("{name} is rolling out another revision, which restarts all its replicas"))
         }
         (None, _) if service.replicas.len() > service.desired as usize => {
-            WaitState::Waiting(format!("{name}: waits for its extra replicas to stop"))
+            WaitState::Waiting(format!("{name}: waiting for surge replicas to stop"))
         }
         (None, _) => WaitState::Done(format!("{name} is restarted: {} healthy", service.healthy)),
     }
@@ -92,13 +92,13 @@ fn service_state(service: &ServiceStatus) -> WaitState {
 /// Returns the progress of the restart of one replica.
 fn replica_state(service: &ServiceStatus, replica: &ReplicaId) -> WaitState {
     let Some(row) = service.replicas.iter().find(|row| row.index == replica.index) else {
-        return WaitState::Failed(format!("{replica} is gone: it is needed no more"));
+        return WaitState::Failed(format!("{replica} was removed: it is no longer needed"));
     };
     let because = row.message.as_ref().map_or_else(String::new, |message| format!(": {message}"));
     match row.state {
         ReplicaState::Healthy => WaitState::Done(format!("{replica} is restarted")),
         _ if row.restarts >= MAX_EXITS => {
-            WaitState::Failed(format!("{replica} ended {} times{because}", row.restarts))
+            WaitState::Failed(format!("{replica} exited {} times{because}", row.restarts))
         }
         state => WaitState::Waiting(format!("{replica} is {state}{because}")),
     }

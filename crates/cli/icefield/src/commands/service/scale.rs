@@ -42,7 +42,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ScaleArgs) -> Result<u8, Co
         let answer = match client.scale(service, &request).await {
             Ok(answer) => answer,
             Err(_) if is_job(&client, service).await => {
-                return Err(CommandError::new(format!("{service} is a job, which has one attempt at a time")));
+                return Err(CommandError::new(format!("{service} is a job and cannot be scaled")));
             }
             Err(error) => return Err(explained(&client, service, error).await),
         };
@@ -55,9 +55,9 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ScaleArgs) -> Result<u8, Co
                 "{service} keeps {} until `icefield service scale {service} --reset`",
                 render::count(answer.replicas.into(), "replica")
             ),
-            None if is_auto => format!("the number of replicas of {service} is left to auto() again"),
+            None if is_auto => format!("autoscaling of {service} is enabled again"),
             Some(scale) => render::scaled(service, scale),
-            None => format!("{service} has the {} of its file", render::count(answer.replicas.into(), "replica")),
+            None => format!("{service} is reset to the {} in its file", render::count(answer.replicas.into(), "replica")),
         })?;
         follow(&client, service, arguments.follow, |service| scale_state(service, *allow_unplaced)).await
     })

@@ -82,11 +82,11 @@ impl Fleet {
                 };
                 if machine.server.is_some() {
                     return Err(CommandError::new(format!(
-                        "server {} cannot be upgraded, and the servers must be first",
+                        "cannot upgrade server {}, and servers must be upgraded first",
                         machine.name
                     ))
                     .cause(reason)
-                    .hint("--only names the machines to upgrade all the same"));
+                    .hint("use --only to upgrade specific machines anyway"));
                 }
                 fleet.skipped.push((machine.name.clone(), reason));
             }
@@ -107,7 +107,7 @@ impl Fleet {
         })?;
         if let Some(silent) = servers.iter().find(|server| !server.reachable) {
             return Err(CommandError::new(format!(
-                "server {} does not answer, so the cluster cannot spare another one",
+                "server {} is unreachable, so restarting another one would risk quorum",
                 silent.name
             ))
             .hint("start it, or remove it with `icefield cluster member remove`"));
@@ -117,7 +117,7 @@ impl Fleet {
                 || status.nodes.iter().any(|node| node.name == **name)
         };
         if let Some(unknown) = arguments.only.iter().find(|name| !is_known(name)) {
-            return Err(CommandError::new(format!("there is neither a server nor a node {unknown}")));
+            return Err(CommandError::new(format!("no server or node named {unknown}")));
         }
         let is_chosen =
             |name: &str| arguments.only.is_empty() || arguments.only.iter().any(|only| only.as_str() == name);
@@ -145,7 +145,7 @@ impl Fleet {
             machine.replacement.units.push(Unit::SERVER);
             if let Some(other) = by_host.insert(host.to_owned(), machine) {
                 return Err(CommandError::new(format!(
-                    "servers {} and {} share a machine; upgrade them by hand",
+                    "servers {} and {} share a machine; upgrade them manually",
                     other.name, server.name
                 )));
             }
@@ -153,8 +153,8 @@ impl Fleet {
         for node in status.nodes.iter().filter(|node| node.state != NodeState::Joining) {
             let host = node.address.as_deref().unwrap_or_default().trim_matches(['[', ']']);
             let reason = match by_host.get(host).and_then(|machine| machine.node.as_ref()) {
-                _ if node.state == NodeState::Lost => "it is lost".to_owned(),
-                Some(other) => format!("it has the address of {other}"),
+                _ if node.state == NodeState::Lost => "the node is lost".to_owned(),
+                Some(other) => format!("it has the same address as {other}"),
                 None => {
                     let machine = by_host.entry(host.to_owned()).or_insert_with(|| candidate(node.name.as_str(), host));
                     machine.node = Some(node.name.clone());

@@ -65,22 +65,22 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &UpgradeArgs) -> Result<u8, 
     let program = Program::read(&arguments.to.clone().unwrap_or_else(|| crate::own_binary().into()))?;
     let Fleet { due, current, skipped } = Fleet::survey(&client, &runtime, arguments, &program)?;
     for (name, reason) in &skipped {
-        output::line(&format!("{} {name} is left out: {reason}", style("!").yellow()))?;
+        output::line(&format!("{} {name} is skipped: {reason}", style("!").yellow()))?;
     }
     let outcome = |upgraded: usize| {
         let upgraded = count(upgraded as u64, "machine");
         let left = count(skipped.len() as u64, "machine");
-        let summary = format!("{upgraded} upgraded, {current} had this program already");
+        let summary = format!("{upgraded} upgraded, {current} already up to date");
         match skipped.is_empty() {
             true => output::line(&format!("{} {summary}", style("✓").green())).map(|()| 0),
-            false => Err(CommandError::new(format!("{left} left out; {summary}"))),
+            false => Err(CommandError::new(format!("{left} skipped; {summary}"))),
         }
     };
     if due.is_empty() {
         return outcome(0);
     }
     let waves = waves(&due, arguments.parallel.into());
-    output::line(&format!("{PROGRAM} becomes {}, in this order:", version(&program)))?;
+    output::line(&format!("upgrading {PROGRAM} to {}, in this order:", version(&program)))?;
     for (number, wave) in (1..).zip(&waves) {
         output::line(&format!("{number:>3}. {}", wave.iter().map(Candidate::title).collect::<Vec<_>>().join(", ")))?;
     }
@@ -91,7 +91,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &UpgradeArgs) -> Result<u8, 
     let mut done: Vec<&Candidate> = Vec::new();
     for wave in waves {
         let names = wave.iter().map(|machine| machine.name.as_str()).collect::<Vec<_>>().join(", ");
-        output::line(&format!("{} copying the program to {names}, and restarting", style("…").yellow()))?;
+        output::line(&format!("{} copying the binary to {names}, and restarting", style("…").yellow()))?;
         let mut failures = Vec::new();
         for (machine, result) in wave.iter().zip(trial.upgrade(wave)?) {
             match result {
@@ -129,7 +129,7 @@ fn roll_back(trial: &Trial<'_>, done: &[&Candidate], has_old_server: bool, paral
     for wave in nodes.chunks(parallel).chain(old_servers.chunks(1)) {
         for (machine, result) in wave.iter().zip(trial.roll_back(wave)) {
             hints.extend(
-                result.err().map(|reason| format!("look after {}, which has not gone back: {reason}", machine.name)),
+                result.err().map(|reason| format!("{} failed to roll back and needs attention: {reason}", machine.name)),
             );
         }
         // A second server that does not come back could cost the majority.
@@ -139,7 +139,7 @@ fn roll_back(trial: &Trial<'_>, done: &[&Candidate], has_old_server: bool, paral
         }
     }
     if !servers.is_empty() && !has_old_server {
-        hints.push("the upgraded servers keep the new version; agents of the old one work with them".into());
+        hints.push("the upgraded servers keep the new version, which is compatible with the old agents".into());
     }
     hints
 }

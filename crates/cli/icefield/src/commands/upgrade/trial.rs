@@ -39,7 +39,7 @@ impl std::fmt::Display for TrialFailure {
         match self {
             Self::Shell(error) => error.fmt(f),
             Self::Unhealthy(reason) => f.write_str(reason),
-            Self::Stuck(reasons) => write!(f, "{}; and it has not gone back: {}", reasons[0], reasons[1]),
+            Self::Stuck(reasons) => write!(f, "{}; the rollback also failed: {}", reasons[0], reasons[1]),
         }
     }
 }
@@ -127,7 +127,7 @@ impl<'a> Trial<'a> {
     fn roll_back_one(&self, machine: &Candidate) -> Verdict {
         self.restart(machine, false, || machine.replacement.roll_back())?;
         // A closed output must not keep the other machines from going back.
-        let _ = output::line(&format!("{} {} has gone back", style("←").yellow(), machine.name));
+        let _ = output::line(&format!("{} {} is rolled back", style("←").yellow(), machine.name));
         Ok(())
     }
 
@@ -148,14 +148,14 @@ impl<'a> Trial<'a> {
         // The cluster does not notice a program that ends and is started again within a second.
         let check = || match first.is_some() && processes()? == first {
             true => Ok(()),
-            false => Err(TrialFailure::Unhealthy("its program has ended; `journalctl -u 'icefield-*'` there says why")),
+            false => Err(TrialFailure::Unhealthy("its icefield process exited; see `journalctl -u 'icefield-*'` on that machine")),
         };
         let began = Instant::now();
         let mut healthy_since = None;
         for round in 1_u64.. {
             let since = Instant::now();
             std::thread::sleep(POLL_INTERVAL);
-            match self.poll(since).map_or(Some("the cluster does not answer"), |view| view.health_problem(machine, &before)) {
+            match self.poll(since).map_or(Some("the cluster is unreachable"), |view| view.health_problem(machine, &before)) {
                 Some(reason) if began.elapsed() > self.deadline.duration() => return Err(TrialFailure::Unhealthy(reason)),
                 // A broken program is noticed early, so that the old one is back before the node is lost.
                 Some(_) if round % 3 == 0 => check().map(|()| healthy_since = None)?,
@@ -186,19 +186,19 @@ impl ClusterView {
         if let Some(name) = &machine.server
             && !self.servers.servers.iter().any(|server| server.name == *name && server.reachable)
         {
-            return Some("its server does not answer");
+            return Some("its server is unreachable");
         }
         let name = machine.node.as_ref()?;
         let node = self.status.nodes.iter().find(|node| node.name == *name);
         if node
             .is_none_or(|node| node.started == *started || matches!(node.state, NodeState::Lost | NodeState::Suspect))
         {
-            return Some("its agent does not report");
+            return Some("its agent is not reporting");
         }
         // If the restart is slow, replicas move to other nodes and stay there.
         let mut own =
             self.replicas().filter(|(service, replica)| healthy.contains(&((*service).clone(), replica.index)));
         own.any(|(_, replica)| replica.state != ReplicaState::Healthy)
-            .then_some("its replicas are not healthy any more")
+            .then_some("its replicas are no longer healthy")
     }
 }

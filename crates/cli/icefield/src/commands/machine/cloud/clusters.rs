@@ -62,13 +62,13 @@ impl<'a> Clusters<'a> {
     fn client(&self) -> Result<Client, CommandError> {
         let client = connect::find(self.cluster)?.ok_or_else(|| {
             CommandError::new("there is no cluster for the machines to join")
-                .hint("`icefield install --on ssh://root@HOST --new-cluster` makes its first server, `icefield login URL` names one")
+                .hint("create one with `icefield install --on ssh://root@HOST --new-cluster`, or log in with `icefield login URL`")
         })?;
         self.runtime.block_on(KnownCluster::recognise(&client, &self.project.directory))?;
         let own = &self.project.file.spec.cluster;
         match self.runtime.block_on(client.spec())? {
             Some(spec) if spec.cluster != *own => Err(CommandError::new(format!(
-                "the file is of the cluster {own}, and the server is of {}",
+                "the file is for cluster {own}, but the server belongs to cluster {}",
                 spec.cluster
             ))),
             _ => Ok(client),
@@ -134,7 +134,7 @@ impl<'a> Clusters<'a> {
         match own.iter().filter(is_undeclared).collect::<Vec<_>>() {
             many if many.len() > MAX_UNDECLARED => {
                 Err(CommandError::new(format!("the cluster does not declare {} yet", names(many))).hint(format!(
-                    "for more than {MAX_UNDECLARED} new machines, `icefield apply --no-wait` comes first"
+                    "to add more than {MAX_UNDECLARED} machines, run `icefield apply --no-wait` first"
                 )))
             }
             _ => Ok(()),
@@ -146,7 +146,7 @@ impl<'a> Clusters<'a> {
         const FORCE: &str = "--force destroys the data";
         if let Some(plane) = of_role(machines, Role::ControlPlane).first() {
             return Err(CommandError::new(format!(
-                "{plane} has all data of its Kubernetes cluster; nothing was changed"
+                "{plane} holds all data of its Kubernetes cluster; nothing was changed"
             ))
             .hint(FORCE));
         }
@@ -163,7 +163,7 @@ impl<'a> Clusters<'a> {
                 "{node} has the data of {owner}, so it was not destroyed"
             ))
             .hint(format!(
-                "`icefield volume move` takes it to another node, `icefield volume remove` deletes it; {FORCE}"
+                "migrate it with `icefield volume move`, or delete it with `icefield volume remove`; {FORCE}"
             ))),
             None => Ok(()),
         }
@@ -182,7 +182,7 @@ impl<'a> Clusters<'a> {
         output::line(&format!("… draining {}", names(members.iter().map(|(machine, _)| &machine.node))))?;
         let kept = |error: CommandError| {
             error.hint(
-                "they stay in the cluster; add other machines in an apply of their own first, or go on with --force",
+                "they stay in the cluster; add capacity in a separate apply first, or use --force",
             )
         };
         let mut workers: BTreeMap<_, (Vec<Name>, Vec<Name>)> = BTreeMap::new();
@@ -285,9 +285,9 @@ impl<'a> Clusters<'a> {
                 break;
             }
             if start.elapsed() > timeout.duration() {
-                return Err(CommandError::new(format!("paid for, and not joined within {timeout}: {}", which(&waiting)))
-                    .hint("a machine's console says what it waits for; can it reach the servers, and is its image the pool's?")
-                    .hint("--replace NAME makes one anew, and a lower count destroys it")
+                return Err(CommandError::new(format!("machines are billed but did not join within {timeout}: {}", which(&waiting)))
+                    .hint("check the machine's console: can it reach the servers, and does it boot the pool's image?")
+                    .hint("recreate a machine with --replace NAME, or lower the count to destroy it")
                     .code(crate::commands::apply::UNFINISHED));
             }
             std::thread::sleep((asked.elapsed() * 4).clamp(Duration::from_millis(500), Duration::from_secs(5)));
@@ -295,7 +295,7 @@ impl<'a> Clusters<'a> {
         let own = of_role(machines, Role::Node);
         let nodes = if own.is_empty() { BTreeMap::new() } else { self.nodes(&self.client()?)? };
         if own.iter().filter_map(|node| nodes.get(node)).any(|node| node.state == NodeState::Undeclared) {
-            output::line("… the cluster does not declare them yet; `icefield apply` gives them replicas")?;
+            output::line("… the cluster does not declare them yet; run `icefield apply` to schedule replicas on them")?;
         }
         Ok(())
     }

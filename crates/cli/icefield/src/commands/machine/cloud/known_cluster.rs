@@ -40,9 +40,9 @@ impl KnownCluster {
             let then = known.servers.join(", ");
             let now = now.servers.join(", ");
             return Err(CommandError::new(format!(
-                "the machines were made for the cluster at {then}, and this is the one at {now}"
+                "the machines were created for the cluster at {then}, not the one at {now}"
             ))
-            .hint(format!("log in to that one; if it is gone for good, delete {}", path.display())));
+            .hint(format!("log in to that cluster; if it no longer exists, delete {}", path.display())));
         }
         now.remember(directory).map(|()| now)
     }

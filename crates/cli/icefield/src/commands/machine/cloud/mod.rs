@@ -101,7 +101,7 @@ impl<'a> Project<'a> {
             && file.infrastructure.backend.is_none()
             && !directory.join("terraform").exists()
         {
-            return Err(CommandError::new("the file declares nothing in a cloud").hint(
+            return Err(CommandError::new("the file declares no cloud resources").hint(
                 "docs/clouds.md begins with pool(\"web\", machine = hetzner(type = \"cx32\", location = \"fsn1\"))",
             ));
         }
@@ -128,7 +128,7 @@ fn program(given: Option<&Path>) -> Result<PathBuf, CommandError> {
     };
     match (names.into_iter().flat_map(places).find(|place| place.is_file()), given) {
         (Some(found), _) => Ok(std::path::absolute(found)?),
-        (None, Some(given)) => Err(CommandError::new(format!("there is no program {}", given.display()))),
+        (None, Some(given)) => Err(CommandError::new(format!("executable {} not found", given.display()))),
         (None, None) => Err(CommandError::new("neither OpenTofu nor Terraform is installed")
             .hint("install one of them, 1.6 or newer: https://opentofu.org")),
     }
@@ -138,10 +138,10 @@ impl From<TerraformError> for CommandError {
     fn from(error: TerraformError) -> Self {
         let converted = Self::new(error.to_string());
         match error {
-            TerraformError::Busy(_) => converted.hint("try again when it has ended"),
+            TerraformError::Busy(_) => converted.hint("retry when the other command has finished"),
             TerraformError::Locked { holder, .. } => converted
                 .cause(holder)
-                .hint("try again when they are done; if their command has died, `tofu force-unlock ID` in the state's directory frees it"),
+                .hint("retry when the lock is released; if its holder crashed, run `tofu force-unlock ID` in the state directory"),
             TerraformError::Failed { reasons, .. } => reasons.into_iter().fold(converted, Self::cause),
             TerraformError::Io(_) => converted,
         }
@@ -193,7 +193,7 @@ pub(super) fn apply(cluster: &ClusterArgs, arguments: &CloudApplyArgs) -> Result
         survey.states.iter().for_each(|one| project.terraform.forget_plan(&one.state.name));
         outcome?;
         if survey.deferred.is_empty() {
-            return output::line(&format!("{} the clouds are as declared", style("✓").green()));
+            return output::line(&format!("{} cloud resources are up to date", style("✓").green()));
         }
         survey = survey.take_deferred(&project, &arguments.cloud.replace)?;
     }

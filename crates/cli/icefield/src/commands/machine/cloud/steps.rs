@@ -73,12 +73,12 @@ impl<'a> Steps<'a> {
         let doubled: Vec<_> = coming.iter().filter(|machine| self.member_state(machine) == MemberState::Serving).collect();
         if !doubled.is_empty() {
             let which = names(doubled.iter().map(|machine| &machine.node));
-            return Err(CommandError::new(format!("in the cluster already, but not in Terraform's state: {which}"))
+            return Err(CommandError::new(format!("already in the cluster, but not in the Terraform state: {which}"))
                 .hint(format!(
-                    "if they were made elsewhere, copy {} from there, or declare terraform_backend()",
+                    "if they were created elsewhere, copy {} from there, or declare terraform_backend()",
                     self.project.directory.display()
                 ))
-                .hint("if they are to be replaced, drain and remove them first"));
+                .hint("to replace them, drain and remove them first"));
         }
         self.clusters.check_seeds(&coming)?;
         if self.arguments.force {
@@ -93,8 +93,8 @@ impl<'a> Steps<'a> {
         let unknown: Vec<&Name> =
             unknown.filter(|machine| machine.role == Role::Worker).map(|machine| &machine.node).collect();
         if !unknown.is_empty() {
-            return Err(CommandError::new(format!("Kubernetes cannot be asked to drain {}; nothing was changed", names(unknown)))
-                .hint("that needs kubectl, and --kubeconfig FILE unless the file declares the control plane; --force goes on without"));
+            return Err(CommandError::new(format!("cannot reach Kubernetes to drain {}; nothing was changed", names(unknown)))
+                .hint("draining needs kubectl, and --kubeconfig FILE unless the file declares the control plane; --force skips the drain"));
         }
         self.check_cluster(&going)?;
         self.clusters.check_data(&going)
@@ -115,7 +115,7 @@ impl<'a> Steps<'a> {
         match names(going.iter().filter(is_doubtful).map(|machine| &machine.node)) {
             none if none.is_empty() => Ok(()),
             which => Err(CommandError::new(format!(
-                "{which} may serve in another cluster: this one has none of the machines"
+                "{which} may belong to another cluster: this one has none of the machines"
             ))
             .hint("check the login or the kubeconfig; --force destroys them without a drain")),
         }
@@ -136,13 +136,13 @@ impl<'a> Steps<'a> {
             let missing: Vec<&Name> =
                 wanted.iter().filter(|machine| !made.contains(**machine)).map(|machine| &machine.node).collect();
             let told = format!(
-                "{} of {} made; missing: {}",
+                "{} of {} created; missing: {}",
                 made.len(),
                 count(wanted.len() as u64, "machine"),
                 names(missing.clone())
             );
             let error = if missing.is_empty() { error } else { error.cause(told) };
-            return Err(error.hint("all that was made is in the state; the same command goes on from there"));
+            return Err(error.hint("everything created so far is in the state; run the same command to resume"));
         }
         if states.iter().any(|one| one.state.is_main()) && !self.project.file.infrastructure.outputs.is_empty() {
             self.clusters.store_outputs(&self.project.terraform.output("secrets")?)?;

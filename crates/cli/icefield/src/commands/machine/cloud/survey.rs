@@ -33,7 +33,7 @@ impl Survey {
         if !replace.is_empty() {
             let known: Vec<Name> = further.iter().flat_map(names).collect();
             if let Some(name) = replace.iter().find(|name| !known.contains(name)) {
-                return Err(CommandError::new(format!("the file has no machine or pool {name} in a cloud")));
+                return Err(CommandError::new(format!("the file has no cloud machine or pool {name}")));
             }
         }
         let main = plan_all(project, vec![(further.remove(0), None)], replace)?.remove(0);

@@ -66,7 +66,7 @@ pub(super) fn text(project: &Project<'_>, survey: &Survey, member_states: &Membe
         let serves = |machine: &&MachineAddress| member_states.get(&machine.node) != Some(&MemberState::Absent);
         let care = match all[0].role {
             _ if !action.destroys() => "",
-            Role::ControlPlane => "; all data of Kubernetes is lost",
+            Role::ControlPlane => "; all Kubernetes data is lost",
             _ if all.iter().any(serves) => "; drained first",
             _ => "",
         };
@@ -85,7 +85,7 @@ pub(super) fn text(project: &Project<'_>, survey: &Survey, member_states: &Membe
         let which = names(all.iter().copied());
         let _ = writeln!(
             text,
-            "{} paid for, and in no cluster: {which}; --replace {first} makes one anew",
+            "{} billed, but not in any cluster: {which}; recreate one with --replace {first}",
             style("!").yellow()
         );
     }
@@ -93,7 +93,7 @@ pub(super) fn text(project: &Project<'_>, survey: &Survey, member_states: &Membe
         survey.machines().filter(|(_, change)| change.action != Action::Create).map(|(machine, _)| &machine.node);
     let unknown = names(existing.filter(|node| member_states.get(*node) == Some(&MemberState::Unknown)));
     if !unknown.is_empty() {
-        let _ = writeln!(text, "{} paid for, and their Kubernetes cannot be asked: {unknown}", style("!").yellow());
+        let _ = writeln!(text, "{} billed, but their Kubernetes cluster is unreachable: {unknown}", style("!").yellow());
     }
     if project.file.infrastructure.backend.is_none() && survey.has_changes() {
         let _ = writeln!(text, "the state is in {}", project.directory.display());
