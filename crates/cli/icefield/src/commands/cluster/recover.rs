@@ -10,15 +10,14 @@ use crate::command_error::CommandError;
 use crate::output;
 
 /// The risks, which are shown if --yes is missing.
-const DATA_LOSS_WARNING: &str = "\
-This makes a new cluster of this server alone, from what it knows.
+const DATA_LOSS_WARNING: &str = "This forces a new single-server cluster from this server's data.
 
-  - Changes that the lost servers had agreed on and this one had not received are gone: maybe the last ones before the loss.
-  - Changes that this one had received and most had not agreed on come into force.
-  - If the others start again, there are two clusters, and agents obey both. Make sure that they never do.
+  - Committed changes that had not been replicated to this server are lost: possibly the last ones before the outage.
+  - Uncommitted changes in this server's log are applied.
+  - If the other servers start again, agents obey two clusters (split brain). Make sure that they never do.
 
-If several of the old servers are left, take the one with the highest version (`icefield cluster recover` without --yes shows it).
-Once it runs, join others to it.";
+If several servers survived, use the one with the highest version (`icefield cluster recover` without --yes shows it).
+Once it runs, join new servers to it.";
 
 /// Makes a new cluster from one server if the others are lost
 ///
