@@ -5,7 +5,7 @@ use std::path::Path;
 
 use icefield::CommandError;
 use icefield::packages;
-use icefield::wanted::in_force;
+use icefield::wanted::applied_spec;
 use icefield_api::operations::GetCaller;
 use icefield_api::{ApplyRequest, Stack, SecretRequest, SecretValue};
 use icefield_client::Client;
@@ -80,7 +80,7 @@ impl Draft {
         };
         let short = Name::new(&format!("{}-{:08x}", stem(file), random())).map_err(invalid)?;
         let name = ServiceName::new(Some(&namespace), &short);
-        let fleet = in_force(client).await?;
+        let fleet = applied_spec(client).await?;
         let require = systems::require(&fleet, &format!("{}-linux", std::env::consts::ARCH))?;
 
         // Runs whose task fits in a secret all have the same package, so the program is uploaded and stored only once.
@@ -201,7 +201,7 @@ pub(super) fn find(spec: &Spec, given: &ServiceName) -> Result<ServiceName, Comm
 pub(super) async fn remove(client: &Client, run: &ServiceName) -> Result<(), CommandError> {
     let Some(stack) = stack_of(run) else { return Ok(()) };
     let removal = async {
-        let spec = in_force(client).await?;
+        let spec = applied_spec(client).await?;
         if is_run(&spec, run) {
             let empty = ApplyRequest::unconditional(Spec::empty(spec.cluster));
             client.apply(&ApplyRequest { stack: Some(Stack::new(stack.clone())), ..empty }).await?;

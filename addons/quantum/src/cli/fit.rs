@@ -3,7 +3,7 @@
 use icefield::CommandError;
 use icefield::connect;
 use icefield::render::count;
-use icefield::wanted::in_force;
+use icefield::wanted::applied_spec;
 use icefield_api::{NodeState, NodeStatus, Status, UnplacedReason};
 use icefield_client::Client;
 use icefield_spec::{Bytes, Name};
@@ -61,7 +61,7 @@ pub(super) async fn choose(
             known.map(|label| Some(label.to_owned())).chain([None]).collect()
         }
     };
-    let spec = in_force(client).await?;
+    let spec = applied_spec(client).await?;
     let quota = draft.name.namespace().and_then(|namespace| spec.namespaces.get(namespace)?.memory);
     let mut fitting =
         ShapeSearch { client, draft, task, nodes, labels, is_demanded: within.is_some(), quota, obstacles: Vec::new() };

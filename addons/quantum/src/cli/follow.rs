@@ -10,7 +10,7 @@ use icefield::CommandError;
 use icefield::output;
 use icefield::render::LiveText;
 use icefield::status_follower::StatusFollower;
-use icefield::wanted::in_force;
+use icefield::wanted::applied_spec;
 use icefield_api::{ReplicaState, ServiceStatus, SessionRequest};
 use icefield_client::{Client, ClientError};
 use icefield_spec::{ReplicaIndex, ServiceName};
@@ -74,7 +74,7 @@ pub(super) async fn until_finished(client: &Client, run: &ServiceName) -> Result
         is_first_running: false,
         printed: (Instant::now(), String::new()),
     });
-    let spec = in_force(client).await?;
+    let spec = applied_spec(client).await?;
     let setting = |name: &str| spec.services.get(run)?.unit.env.get(name)?.parse::<u32>().ok();
     let size = setting(REPLICAS).unwrap_or(1);
     let timeout = setting(TIMEOUT).unwrap_or(u32::MAX);

@@ -16,7 +16,7 @@ use clap::{Args, Subcommand};
 use futures_util::StreamExt as _;
 use icefield::CommandError;
 use icefield::args::{ClusterArgs, JsonArgs};
-use icefield::wanted::in_force;
+use icefield::wanted::applied_spec;
 use icefield::{addon, connect, output};
 use icefield_api::{SCHEMA, ServiceStatus};
 use icefield_client::Client;
@@ -132,14 +132,14 @@ fn run(cluster: &ClusterArgs, arguments: QuantumArgs) -> Result<u8, CommandError
         QuantumCommand::List { json } => on_cluster(&|runtime, client| runtime.block_on(list(client, json.json))),
         QuantumCommand::Result { run, json } => on_cluster(&|runtime, client| {
             runtime.block_on(async {
-                let run = declare::find(&in_force(client).await?, &run)?;
+                let run = declare::find(&applied_spec(client).await?, &run)?;
                 let end = follow::until_finished(client, &run).await?;
                 conclude(client, &run, end, json.json).await
             })
         }),
         QuantumCommand::Stop { run } => on_cluster(&|runtime, client| {
             runtime.block_on(async {
-                let run = declare::find(&in_force(client).await?, &run)?;
+                let run = declare::find(&applied_spec(client).await?, &run)?;
                 declare::remove(client, &run).await?;
                 output::line(&format!("{run} is stopped")).map(|()| 0)
             })
@@ -173,7 +173,7 @@ fn check(task: &Task, json: bool) -> Result<u8, CommandError> {
 }
 
 async fn list(client: &Client, json: bool) -> Result<u8, CommandError> {
-    let spec = in_force(client).await?;
+    let spec = applied_spec(client).await?;
     let status = client.status(None, connect::NO_WAIT).await?;
     let runs: Vec<_> = status.services.iter().filter(|service| declare::is_run(&spec, &service.name)).collect();
     let stages = runs.iter().map(|run| follow::stage(client, &run.name));

@@ -14,14 +14,14 @@ use crate::wanted::team_context;
 const MAX_FILES: usize = 100;
 
 /// Evaluates files in a directory of their own and in a process with limits, as the command line does.
-pub(crate) fn evaluate(request: EvaluateRequest, in_force: Option<Spec>) -> EvaluateResponse {
-    try_evaluate(request, in_force)
+pub(crate) fn evaluate(request: EvaluateRequest, applied_spec: Option<Spec>) -> EvaluateResponse {
+    try_evaluate(request, applied_spec)
         .unwrap_or_else(|error| EvaluateResponse { spec: None, messages: error.lines().collect::<Vec<_>>().join("\n") })
 }
 
 fn try_evaluate(
     EvaluateRequest { root, files, stack }: EvaluateRequest,
-    in_force: Option<Spec>,
+    applied_spec: Option<Spec>,
 ) -> Result<EvaluateResponse, CommandError> {
     let is_plain = |name: &String| !name.is_empty() && !name.starts_with('.') && !name.contains(['/', '\0']);
     if files.len() > MAX_FILES || !files.keys().all(is_plain) || !files.contains_key(&root) {
@@ -30,7 +30,7 @@ fn try_evaluate(
         )));
     }
     let no_fleet = || CommandError::new("no machines are declared yet");
-    let team = stack.map(|name| team_context(&name, in_force.ok_or_else(no_fleet)?)).transpose()?;
+    let team = stack.map(|name| team_context(&name, applied_spec.ok_or_else(no_fleet)?)).transpose()?;
     let directory = tempfile::tempdir()?;
     files.iter().try_for_each(|(name, text)| fs::write(directory.path().join(name), text))?;
     let is_team = team.is_some();

@@ -6,7 +6,7 @@ use crate::progress::{Progress, progress};
 
 /// The part of a cluster that a command waits for after it has applied a spec.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Followed<'a> {
+pub(crate) struct RolloutScope<'a> {
     /// The declaration; `None` for the fleet's.
     pub(crate) part: Option<&'a StackName>,
     /// The services and jobs; all of the declaration if there are none.
@@ -15,7 +15,7 @@ pub(crate) struct Followed<'a> {
     pub(crate) allow_unplaced: bool,
 }
 
-impl Followed<'_> {
+impl RolloutScope<'_> {
     /// Removes everything else from `status`.
     pub(crate) fn restrict(&self, status: &mut Status) {
         let owners = &status.declared_by;

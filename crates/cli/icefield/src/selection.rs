@@ -42,20 +42,20 @@ impl Selection {
             return Err(CommandError::new("--only must read the whole spec, and your token is limited to namespaces")
                 .hint("apply your team's own stack: `icefield apply -s TEAM FILE`"));
         }
-        let in_force = runtime.block_on(client.spec())?.ok_or_else(|| {
+        let applied = runtime.block_on(client.spec())?.ok_or_else(|| {
             CommandError::new("--only needs an applied spec, and the cluster has none").hint("omit --only")
         })?;
         for name in names {
-            check_known(name, &in_force, &file)?;
+            check_known(name, &applied, &file)?;
         }
-        if let Some((name, owner)) = names.iter().find_map(|name| in_force.declared_by.get_key_value(name)) {
+        if let Some((name, owner)) = names.iter().find_map(|name| applied.declared_by.get_key_value(name)) {
             return Err(CommandError::new(format!("{name} is in the stack {owner}, and not in the fleet's"))
                 .hint(format!("`icefield apply -s {owner} FILE` changes that one")));
         }
-        let base = in_force.revision();
-        let in_force = in_force.into_part(None);
-        let untouched = untouched(&in_force, &file, names);
-        let mut spec = merged(in_force, file, names);
+        let base = applied.revision();
+        let applied = applied.into_part(None);
+        let untouched = untouched(&applied, &file, names);
+        let mut spec = merged(applied, file, names);
         // What is in force has been built already.
         build_services(&mut spec, source.directory(), &build.on(builders, cluster)?)?;
         Ok(Self { spec, base, untouched })
@@ -83,8 +83,8 @@ impl Selection {
     }
 }
 
-fn check_known(name: &ServiceName, in_force: &Spec, file: &Spec) -> Result<(), CommandError> {
-    let known = [in_force, file].into_iter().flat_map(|spec| spec.services.keys().chain(spec.jobs.keys()));
+fn check_known(name: &ServiceName, applied: &Spec, file: &Spec) -> Result<(), CommandError> {
+    let known = [applied, file].into_iter().flat_map(|spec| spec.services.keys().chain(spec.jobs.keys()));
     let mut known = known.map(ServiceName::as_str);
     if known.clone().any(|known| known == name.as_str()) {
         return Ok(());
@@ -98,28 +98,28 @@ fn check_known(name: &ServiceName, in_force: &Spec, file: &Spec) -> Result<(), C
     })
 }
 
-/// Returns `in_force` with the services and jobs `names` as in `file`, or without them if that does not declare them.
-fn merged(mut in_force: Spec, mut file: Spec, names: &[ServiceName]) -> Spec {
+/// Returns `applied` with the services and jobs `names` as in `file`, or without them if that does not declare them.
+fn merged(mut applied: Spec, mut file: Spec, names: &[ServiceName]) -> Spec {
     for name in names {
-        in_force.services.remove(name);
-        in_force.jobs.remove(name);
-        in_force.services.extend(file.services.remove_entry(name));
-        in_force.jobs.extend(file.jobs.remove_entry(name));
+        applied.services.remove(name);
+        applied.jobs.remove(name);
+        applied.services.extend(file.services.remove_entry(name));
+        applied.jobs.extend(file.jobs.remove_entry(name));
         // A service can be the first one of its namespace.
         if let Some((namespace, quota)) = name.namespace().and_then(|name| file.namespaces.remove_entry(name)) {
-            in_force.namespaces.entry(namespace).or_insert(quota);
+            applied.namespaces.entry(namespace).or_insert(quota);
         }
     }
-    in_force
+    applied
 }
 
 /// Returns what differs between the specs besides `names`: services and jobs by name, then the rest in one entry.
-fn untouched(in_force: &Spec, file: &Spec, names: &[ServiceName]) -> Vec<String> {
-    let in_force = without_builds(in_force.clone());
+fn untouched(applied: &Spec, file: &Spec, names: &[ServiceName]) -> Vec<String> {
+    let applied = without_builds(applied.clone());
     let file = without_builds(file.clone().resolve().into_spec());
-    let all = in_force.services.keys().chain(in_force.jobs.keys()).chain(file.services.keys()).chain(file.jobs.keys());
+    let all = applied.services.keys().chain(applied.jobs.keys()).chain(file.services.keys()).chain(file.jobs.keys());
     let differs = |name: &&ServiceName| {
-        in_force.services.get(*name) != file.services.get(*name) || in_force.jobs.get(*name) != file.jobs.get(*name)
+        applied.services.get(*name) != file.services.get(*name) || applied.jobs.get(*name) != file.jobs.get(*name)
     };
     let others: BTreeSet<&ServiceName> = all.filter(|name| !names.contains(name)).collect();
     let mut left: Vec<String> = others.into_iter().filter(differs).map(ToString::to_string).collect();
@@ -128,7 +128,7 @@ fn untouched(in_force: &Spec, file: &Spec, names: &[ServiceName]) -> Vec<String>
         spec.jobs.clear();
         spec
     };
-    if rest(in_force) != rest(file) {
+    if rest(applied) != rest(file) {
         left.push("nodes, bases, policies and log sinks".to_owned());
     }
     left
@@ -170,11 +170,11 @@ mod tests {
 
     #[test]
     fn only_the_named_services_change() {
-        let in_force = spec(&[("api", 1), ("db", 1), ("old", 1), ("same", 1)], "4");
+        let applied = spec(&[("api", 1), ("db", 1), ("old", 1), ("same", 1)], "4");
         let file = spec(&[("api", 2), ("db", 2), ("new", 1), ("same", 1)], "8");
         let names = ["api", "old"].map(|name| name.parse().unwrap());
-        assert_eq!(untouched(&in_force, &file, &names), ["db", "new", "nodes, bases, policies and log sinks"]);
-        let merged = merged(in_force, file, &names);
+        assert_eq!(untouched(&applied, &file, &names), ["db", "new", "nodes, bases, policies and log sinks"]);
+        let merged = merged(applied, file, &names);
         assert_eq!(merged, spec(&[("api", 2), ("db", 1), ("same", 1)], "4"));
         let unknown = check_known(&"apj".parse().unwrap(), &merged, &merged).unwrap_err();
         assert!(unknown.text().contains("did you mean api?"), "{}", unknown.text());

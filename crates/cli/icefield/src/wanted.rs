@@ -82,8 +82,8 @@ impl DesiredSpecArgs {
         } else {
             let mut source = Source::find(&self.source)?;
             if let Some(stack) = &mut stack {
-                let in_force = connect::runtime()?.block_on(in_force(&connect::require(cluster)?))?;
-                source = source.of_team(Some(team_context(&stack.name, in_force)?));
+                let applied_spec = connect::runtime()?.block_on(applied_spec(&connect::require(cluster)?))?;
+                source = source.of_team(Some(team_context(&stack.name, applied_spec)?));
                 stack.variables = variables(&self.source.define)?;
             }
             let Evaluated { mut spec, infrastructure: own, .. } = source.load()?;
@@ -117,17 +117,17 @@ pub(crate) struct DesiredSpec {
 }
 
 /// Fetches the applied spec, which a team's stack needs around it.
-pub async fn in_force(client: &Client) -> Result<Spec, CommandError> {
+pub async fn applied_spec(client: &Client) -> Result<Spec, CommandError> {
     client.spec().await?.ok_or_else(|| {
         CommandError::new("no machines are declared yet; an operator must first apply a file with node() or pool()")
     })
 }
 
 /// Returns the surroundings of the file of the stack `name`.
-pub(crate) fn team_context(name: &StackName, in_force: Spec) -> Result<TeamContext, CommandError> {
+pub(crate) fn team_context(name: &StackName, applied_spec: Spec) -> Result<TeamContext, CommandError> {
     let namespace =
         name.namespace().map_err(|error| CommandError::caused_by(format!("cannot derive a namespace for stack {name}"), &error))?;
-    Ok(TeamContext { stack: name.clone(), namespace, in_force })
+    Ok(TeamContext { stack: name.clone(), namespace, applied_spec })
 }
 
 /// Fetches the spec that was applied at `version`. `stack` gets the commit and the variables that it had.

@@ -12,7 +12,7 @@ use crate::args::ClusterArgs;
 use crate::builders::BuildersArgs;
 use crate::building::BuildOptions;
 use crate::command_error::CommandError;
-use crate::followed::Followed;
+use crate::followed::RolloutScope;
 use crate::paint::style;
 use crate::platform::{Delegation, Intent, Platform};
 use crate::progress::{Progress, progress};
@@ -83,7 +83,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
     let client = connect::require(cluster)?;
     connect::runtime()?.block_on(async {
         let part = request.part().cloned();
-        let scope = Followed { part: part.as_ref(), only: &wanted.only, allow_unplaced: arguments.allow_unplaced };
+        let scope = RolloutScope { part: part.as_ref(), only: &wanted.only, allow_unplaced: arguments.allow_unplaced };
         let report = match report {
             Some(report) => report,
             None => client.plan(&request).await?,
@@ -150,7 +150,7 @@ pub(crate) async fn send_packages(client: &Client, spec: &Spec, build: &BuildOpt
 async fn wait_unless_detached(
     client: &Client,
     revision: &Revision,
-    scope: Followed<'_>,
+    scope: RolloutScope<'_>,
     arguments: &ApplyArgs,
 ) -> Result<u8, CommandError> {
     let limit = arguments.timeout.duration();
@@ -166,7 +166,7 @@ async fn wait_unless_detached(
 
 /// Handles a file that is in force already: ends with the same exit code as the apply that put it in force, because a rollout
 /// that has failed, was rolled back or was undone is still not as declared.
-async fn unchanged(client: &Client, scope: Followed<'_>, arguments: &ApplyArgs) -> Result<u8, CommandError> {
+async fn unchanged(client: &Client, scope: RolloutScope<'_>, arguments: &ApplyArgs) -> Result<u8, CommandError> {
     let mut status = client.status(None, connect::NO_WAIT).await?;
     let Some(revision) = status.revision else { return Ok(0) };
     scope.restrict(&mut status);
@@ -185,7 +185,7 @@ async fn unchanged(client: &Client, scope: Followed<'_>, arguments: &ApplyArgs) 
 /// nothing.
 pub(crate) async fn existing_failure(
     client: &Client,
-    scope: Followed<'_>,
+    scope: RolloutScope<'_>,
 ) -> Result<Option<CommandError>, CommandError> {
     let mut status = client.status(None, connect::NO_WAIT).await?;
     scope.restrict(&mut status);
@@ -240,7 +240,7 @@ pub(crate) fn confirmed(question: &str) -> Result<bool, CommandError> {
 pub(crate) async fn follow(
     client: &Client,
     revision: &Revision,
-    scope: Followed<'_>,
+    scope: RolloutScope<'_>,
     limit: Duration,
     live: &mut LiveText,
 ) -> Result<u8, CommandError> {
@@ -253,11 +253,11 @@ pub(crate) async fn follow(
             if matches!(progress, Progress::Waiting(_)) { String::new() } else { render::services(&status.services) };
         Ok(Some(ProgressView { progress, table }))
     };
-    follow_progress(None, AS_DECLARED, limit, live, next).await
+    follow_progress(None, ROLLOUT_COMPLETE, limit, live, next).await
 }
 
 /// The goal of an apply, in words.
-pub(crate) const AS_DECLARED: &str = "rollout complete";
+pub(crate) const ROLLOUT_COMPLETE: &str = "rollout complete";
 
 /// The progress of a cluster, with the table that is shown if that is its end.
 pub struct ProgressView {

@@ -5,7 +5,7 @@ use icefield_spec::{StackName, Spec};
 use super::apply::confirmed;
 use crate::args::{ClusterArgs, JsonArgs};
 use crate::command_error::CommandError;
-use crate::wanted::in_force;
+use crate::wanted::applied_spec;
 use crate::{connect, output, render};
 
 /// Lists or removes the stacks of teams
@@ -38,7 +38,7 @@ enum StackCommand {
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &StacksArgs) -> Result<u8, CommandError> {
     let client = connect::require(cluster)?;
     connect::runtime()?.block_on(async {
-        let spec = in_force(&client).await?;
+        let spec = applied_spec(&client).await?;
         match &arguments.command {
             StackCommand::List { json } if json.json => {
                 output::json(&serde_json::json!({"schema": icefield_api::SCHEMA, "declared_by": spec.declared_by}))?;

@@ -18,7 +18,7 @@ use crate::building::build_services;
 use crate::command_error::CommandError;
 use crate::commands::apply::follow;
 use crate::commands::dashboard;
-use crate::followed::Followed;
+use crate::followed::RolloutScope;
 use crate::open_files::keep_open_files;
 use crate::render::LiveText;
 use crate::{connect, output};
@@ -72,7 +72,7 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
         let mut live = LiveText::new(Term::stderr());
         // There is nothing to follow before the servers are up and the spec is in force.
         let revision = loop {
-            if let Some(revision) = in_force(&client, &spec).await {
+            if let Some(revision) = applied_revision(&client, &spec).await {
                 break revision;
             }
             ensure_running(&mut child, &mut written)?;
@@ -81,7 +81,7 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         };
-        follow(&client, &revision, Followed::default(), limit.saturating_sub(start.elapsed()), &mut live)
+        follow(&client, &revision, RolloutScope::default(), limit.saturating_sub(start.elapsed()), &mut live)
             .await
             .map_err(|error| error.hint("the cluster keeps running; stop it with `icefield dev --stop`"))?;
         for line in fs::read_to_string(&log)?.lines().filter(|line| line.starts_with(UNSET)) {
@@ -114,7 +114,7 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
 
 /// Returns the applied revision if it is that of `spec`, apart from the versions of secrets and the numbers that services were
 /// scaled to.
-async fn in_force(client: &Client, spec: &Spec) -> Option<Revision> {
+async fn applied_revision(client: &Client, spec: &Spec) -> Option<Revision> {
     let status = client.status(None, connect::NO_WAIT).await.ok()?;
     let revision = status.revision?;
     if revision == spec.revision() {

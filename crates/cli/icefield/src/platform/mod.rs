@@ -21,7 +21,7 @@ use crate::args::SourceArgs;
 use crate::building::{BuildOptions, build_closures};
 pub use crate::clock_arguments::ChronyArgs;
 use crate::command_error::CommandError;
-use crate::commands::apply::{AS_DECLARED, INTERRUPTED, confirmed, follow_progress};
+use crate::commands::apply::{ROLLOUT_COMPLETE, INTERRUPTED, confirmed, follow_progress};
 pub use crate::commands::apply::{ProgressView, UNFINISHED};
 pub use crate::commands::status::unknown_service;
 pub use crate::local_secret::{local_secret_bytes, secret_variable};
@@ -158,7 +158,7 @@ pub async fn follow(
     const POLL_INTERVAL: Duration = Duration::from_millis(250);
     let mut live = LiveText::new(Term::stdout());
     let mut pause = Duration::ZERO;
-    let goal = if is_undo { "rollback complete" } else { AS_DECLARED };
+    let goal = if is_undo { "rollback complete" } else { ROLLOUT_COMPLETE };
     let next = async |_| {
         tokio::time::sleep(pause).await;
         let start = std::time::Instant::now();

@@ -18,7 +18,7 @@ use super::{Pipeline, open_packages};
 use crate::command_error::CommandError;
 use crate::connect::is_dev_cluster;
 use crate::packages::{publish, send_from};
-use crate::wanted::{in_force, team_context};
+use crate::wanted::{applied_spec, team_context};
 
 /// The largest spec that a sandbox may answer with, in bytes as JSON.
 const MAX_SPEC_SIZE: u64 = 32 << 20;
@@ -37,11 +37,11 @@ impl Pipeline<'_> {
     /// Returns the spec of a commit. Its packages are in the session's directory, and its closures where nodes find them.
     pub(super) fn build(&self, commit: &Commit<'_>, is_tried: bool) -> Result<Spec, CommandError> {
         let session = self.session;
-        let in_force = session.wait(in_force(self.client));
+        let applied_spec = session.wait(applied_spec(self.client));
         let (policy, team) = match commit.stack {
-            None => (in_force.map(|spec| spec.push_policy()).unwrap_or_default(), None),
+            None => (applied_spec.map(|spec| spec.push_policy()).unwrap_or_default(), None),
             Some(name) => {
-                in_force.and_then(|spec| Ok((spec.push_policy(), Some(Box::new(team_context(name, spec)?)))))?
+                applied_spec.and_then(|spec| Ok((spec.push_policy(), Some(Box::new(team_context(name, spec)?)))))?
             }
         };
         let step = BuildStep::Evaluate { team, branch: commit.branch.clone(), variables: commit.variables.clone() };

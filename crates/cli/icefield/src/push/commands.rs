@@ -12,8 +12,8 @@ use super::rollout::{Waiting, addresses, withdrawal};
 use super::{BuildSettings, Pipeline};
 use crate::command_error::CommandError;
 use crate::commands::logs::{self, LogsArgs};
-use crate::followed::Followed;
-use crate::wanted::in_force;
+use crate::followed::RolloutScope;
+use crate::wanted::applied_spec;
 use crate::{connect, output, render};
 
 /// This is Icefield. It has no shell: deploy with `git push`, and use these commands.
@@ -53,7 +53,7 @@ pub(super) fn run(session: &Session, build_settings: &BuildSettings, words: &[St
         SshCommand::Rollback { name } => rollback(session, build_settings, &name).map(|()| 0),
         SshCommand::Logs(arguments) => {
             Session::on_hang_up(|| std::process::exit(1));
-            let spec = session.wait(in_force(&session.client))?;
+            let spec = session.wait(applied_spec(&session.client))?;
             let may_read = |service: &ServiceName| {
                 let namespace = service.namespace().unwrap_or_default();
                 let team = spec.namespaces.get(namespace).and_then(|quota| quota.team.as_ref());
@@ -76,7 +76,7 @@ fn status(session: &Session, only: Option<&StackName>) -> Result<(), CommandErro
         let releases = session.wait(session.client.call(GetReleases, [name], &()))?.releases;
         let Some(release) = releases.first() else { continue };
         let mut own = status.clone();
-        Followed { part: Some(name), ..Followed::default() }.restrict(&mut own);
+        RolloutScope { part: Some(name), ..RolloutScope::default() }.restrict(&mut own);
         let commit = release.commit.as_ref().map_or_else(String::new, |commit| format!(" · commit {}", commit.short()));
         let by =
             release.entry.by.as_ref().filter(|by| *by != "local").map_or_else(String::new, |by| format!(" by {by}"));

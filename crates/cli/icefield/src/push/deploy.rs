@@ -11,7 +11,7 @@ use super::{BuildSettings, Pipeline, open_packages};
 use crate::command_error::CommandError;
 use crate::packages::send_from;
 use crate::paint::safe_for_terminal;
-use crate::wanted::in_force;
+use crate::wanted::applied_spec;
 
 /// Deploys the branches of a push.
 pub(super) struct Deploys<'a> {
@@ -67,7 +67,7 @@ impl Pipeline<'_> {
                 &Commit { stack: Some(name), branch, source: (directory, ""), variables: &variables },
                 options.dry_run,
             )?,
-            None => Spec::empty(self.session.wait(in_force(self.client))?.cluster),
+            None => Spec::empty(self.session.wait(applied_spec(self.client))?.cluster),
         };
         let commit = source.map(|(commit, _)| commit.clone());
         let stack = Some(Stack { name: name.clone(), commit, variables, withdraws: false });

@@ -15,7 +15,7 @@ use super::Pipeline;
 use crate::command_error::CommandError;
 use crate::commands::apply::{FAILED, shortened};
 use crate::dev::websites;
-use crate::followed::Followed;
+use crate::followed::RolloutScope;
 use crate::progress::{Progress, service_progress};
 use crate::status_follower::StatusFollower;
 use crate::{connect, render};
@@ -108,7 +108,7 @@ impl Pipeline<'_> {
     ) -> Result<Option<CommandError>, CommandError> {
         let changes = plan.changes.iter().filter(|change| matches!(change.kind.as_str(), "service" | "job"));
         let changed: Vec<ServiceName> = changes.filter_map(|change| change.name.parse().ok()).collect();
-        let scope = Followed { part: request.part(), only: &changed, allow_unplaced: false };
+        let scope = RolloutScope { part: request.part(), only: &changed, allow_unplaced: false };
         let start = Instant::now();
         let mut statuses = StatusFollower::new(self.client);
         let mut told = BTreeSet::new();
@@ -150,7 +150,7 @@ impl Pipeline<'_> {
             }
         }
         let mut status = self.client.status(None, connect::NO_WAIT).await?;
-        Followed { only: &[], ..scope }.restrict(&mut status);
+        RolloutScope { only: &[], ..scope }.restrict(&mut status);
         let name = request.part().map_or_else(|| "the fleet".into(), ToString::to_string);
         let state = match &request.stack {
             _ if request.spec.workloads().is_empty() => "is stopped",

@@ -11,7 +11,7 @@ use icefield_spec::{Millis, SolverChoice};
 use crate::args::{ClusterArgs, JsonArgs};
 use crate::command_error::CommandError;
 use crate::commands::apply;
-use crate::followed::Followed;
+use crate::followed::RolloutScope;
 use crate::paint::style;
 use crate::platform::{Delegation, Intent, OnArgs, Task};
 use crate::render::LiveText;
@@ -184,7 +184,7 @@ async fn follow(client: &Client, last: u64, limit: Duration) -> Result<u8, Comma
         output::line(&format!("rebalance {message}"))?;
         let Some(revision) = status.revision else { return Ok(0) };
         let followed =
-            apply::follow(client, &revision, Followed { allow_unplaced: true, ..Followed::default() }, left, &mut live)
+            apply::follow(client, &revision, RolloutScope { allow_unplaced: true, ..RolloutScope::default() }, left, &mut live)
                 .await?;
         return Ok(if message.starts_with("done") { followed } else { 1 });
     }
