@@ -27,7 +27,7 @@ fn what_has_failed_is_never_as_declared_until_it_does_well() {
 
     let failed = apply(&environment, &file);
     assert_eq!(failed.code, Some(3), "{failed:#?}");
-    for part in ["db: db/0 ended 3 times", "job migrate: waits for the service db, whose rollout has failed"] {
+    for part in ["db: db/0 ended 3 times", "job migrate: waiting for service db, whose rollout has failed"] {
         assert!(failed.stderr.contains(part), "{part}: {failed:#?}");
     }
     let again = apply(&environment, &file);

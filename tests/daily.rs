@@ -153,13 +153,13 @@ fn a_plan_shows_old_and_new_values_and_a_past_version_comes_back() {
     let same = apply(&environment, &file);
     assert!(same.stdout.contains("No change"), "{same:#?}");
     let gone = environment.run(["apply", "--version", "1000000", "--yes"]);
-    assert!(gone.code == Some(1) && gone.stderr.contains("is not kept; kept are"), "{gone:#?}");
+    assert!(gone.code == Some(1) && gone.stderr.contains("is not retained; available revisions:"), "{gone:#?}");
 
     let named = ["api", "web"]
         .map(|name| format!("service(\"{name}\", run = exec([\"true\"]), env = {{\"A\": secret(\"key\")}})\n"));
     let file = environment.write("secrets.star", &format!("cluster(\"test\")\n{}", named.concat()));
     let missing = environment.run(["plan".as_ref(), file.as_os_str()]);
-    assert!(missing.stderr.contains("service api, service web name the secret \"key\""), "{missing:#?}");
+    assert!(missing.stderr.contains("service api, service web reference secret \"key\""), "{missing:#?}");
     let status = environment.ok(["status", "db"]);
     assert!(status.contains("db/0") && !status.contains("migrate") && !status.contains("web"), "{status}");
     cluster.stop();

@@ -50,7 +50,7 @@ fn a_job_runs_once_and_a_service_waits_for_it() {
     let file = environment.write("icefield.star", &declared(&work, ""));
     let (mut child, cluster) = start(&environment, &file);
     let status = cluster.until("the job runs", |status| job(status)["run"]["attempts"][0]["node"].is_string());
-    assert_eq!(status["services"][0]["rollout"]["message"], "waits for the job move");
+    assert_eq!(status["services"][0]["rollout"]["message"], "waiting for job move");
     assert_eq!(status["services"][0]["healthy"], 0);
     fs::write(&go, "").unwrap();
     let status = cluster.until("all is done", |status| all_healthy(status) && job(status)["succeeded"] == true);
@@ -120,7 +120,7 @@ fn a_job_that_fails_is_tried_again_and_then_fails_what_waits_for_it() {
     let failed = |status: &Value| status["services"][0]["rollout"]["state"] == "failed";
     let status = cluster.until("the rollout has failed", failed);
     let message = status["services"][0]["rollout"]["message"].as_str().unwrap().to_owned();
-    assert!(message.starts_with("the job move failed: move/"), "{message}");
+    assert!(message.starts_with("job move failed: move/"), "{message}");
     assert!(message.ends_with("exited with status 3, after 3 attempts"), "{message}");
     assert_eq!(starts(&starts_file), 3);
     let outcome = environment.run(["job", "run", "move"]);

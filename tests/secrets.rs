@@ -241,7 +241,7 @@ fn a_secret_reaches_its_node_and_is_nowhere_else() {
     let refused = set(&cluster, &["db-password"], "a\0b");
     assert!(refused.stderr.contains("web gets db-password as the variable PASSWORD"), "{refused:#?}");
     let refused = cluster.environment.run(["secret", "rm", "db-password"]);
-    assert!(refused.stderr.contains("the secret db-password is used by web"), "{refused:#?}");
+    assert!(refused.stderr.contains("secret db-password is used by web"), "{refused:#?}");
 
     // No file, answer or command line has any of the values.
     let key = cluster.environment.path("elsewhere.key");

@@ -119,7 +119,7 @@ impl Fleet {
         let events = self.cluster.environment.json(["events", "--json"]);
         let short = short(&self.system(version));
         let asked =
-            events["events"].as_array().unwrap().iter().filter(|event| event["message"] == format!("to run {short}"));
+            events["events"].as_array().unwrap().iter().filter(|event| event["message"] == format!("switching to {short}"));
         asked.map(|event| event["subject"].as_str().unwrap().trim_start_matches("node ").to_owned()).collect()
     }
 }

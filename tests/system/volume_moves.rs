@@ -119,7 +119,7 @@ fn data_moves_to_another_node_and_into_a_file_without_a_gap() {
     let (home, directory) = shop.home("db");
     let other = if home == "n1" { "n2" } else { "n1" };
     wait_for("some data", || complete(&directory) > 20);
-    for (node, expected) in [("n9", "no node n9 is declared"), (home.as_str(), "already")] {
+    for (node, expected) in [("n9", "node n9 is not declared"), (home.as_str(), "already")] {
         let refused = shop.cluster.environment.run(["volume", "move", "db/0", node, "--yes"]);
         assert!(refused.code == Some(1) && refused.stderr.contains(expected), "{refused:#?}");
     }
@@ -171,7 +171,7 @@ fn a_move_to_a_node_that_dies_leaves_the_data_where_it_was() {
     });
     assert_eq!(shop.home("db"), (home.clone(), directory.clone()));
     let events = shop.ok(&["events"]);
-    assert!(events.contains(&format!("its volumes stay on {home}: {other} is gone")), "{events}");
+    assert!(events.contains(&format!("move aborted, volumes stay on {home}: {other} is gone")), "{events}");
 
     shop.cluster.agent(other, &["s1"], &[]);
     let is_back = |list: &Value| list["nodes"].as_array().unwrap().iter().all(|node| node["state"] == "ready");

@@ -22,8 +22,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The error that a server's disk is nearly full.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the disk of server {server} is nearly full ({} MiB free at {}), so it rejects writes; free some space, and it \
-     goes on by itself from {} MiB on", free >> 20, path.display(), RESUME_FREE >> 20
+    "the disk of server {server} is nearly full ({} MiB free at {}), so it rejects writes; free some space: writes \
+     resume at {} MiB", free >> 20, path.display(), RESUME_FREE >> 20
 )]
 pub struct DiskFull {
     /// The server's name.

@@ -63,6 +63,6 @@ mod tests {
         assert_eq!(check(&state), Ok(()));
         let record = state.services.get_mut("web").unwrap();
         record.past.push_back(done(Revision::of("another")));
-        assert!(check(&state).unwrap_err().starts_with("web goes back to"));
+        assert!(check(&state).unwrap_err().starts_with("web rolls back to"));
     }
 }

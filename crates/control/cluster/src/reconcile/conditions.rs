@@ -198,7 +198,7 @@ mod tests {
         assert_eq!(on_n1(&case), 0);
         assert_eq!(case.sample.state.placed.on_node("n2").count(), 2);
         let removed = case.messages("web/0").into_iter().chain(case.messages("web/1"));
-        assert!(removed.into_iter().any(|message| message.contains("the disk of n1 is full")));
+        assert!(removed.into_iter().any(|message| message.contains("cannot start on n1, whose disk is full")));
         let solution = crate::reconcile::solve(&case.sample.state, crate::reconcile::UnjoinedNodes::Absent);
         assert!(!solution.changes.iter().any(|change| matches!(change.kind, ChangeKind::Move { .. })));
     }

@@ -154,7 +154,7 @@ mod tests {
         );
         assert_eq!(web.replicas[1].message.as_deref(), Some("no heartbeat from n2 since the leader election"));
         let rollout = web.rollout.unwrap();
-        assert_eq!((rollout.state, rollout.message.as_str()), (RolloutState::Progressing, "waits for web/1 (pending)"));
+        assert_eq!((rollout.state, rollout.message.as_str()), (RolloutState::Progressing, "waiting for web/1 (pending)"));
         sample.apply(&spec(&["n1", "n2"], &[]));
         for text in ["web/0", "web/1"] {
             sample.remove(text);

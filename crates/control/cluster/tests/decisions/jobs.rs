@@ -114,7 +114,7 @@ fn a_service_waits_for_it() {
     world.apply(&with_web("v2", job("third-long")));
     world.run(5_000);
     let before = world.status().services.remove(0);
-    assert_eq!(before.rollout.unwrap().message, "waits for the job move");
+    assert_eq!(before.rollout.unwrap().message, "waiting for job move");
     assert_eq!((before.healthy, before.updated), (2, 0));
     world.apply(&with_web("v2", job("v3")));
     world.until(60_000, |world| world.rollout() == RolloutState::Done && world.healthy("web") == 2);
@@ -127,7 +127,7 @@ fn a_failed_job_fails_what_waits_for_it() {
     world.run(20_000);
     assert_eq!(world.healthy("web"), 0);
     let message = world.status().services.remove(0).rollout.unwrap().message;
-    assert_eq!(message, "the job move failed: move/2 exit status 1, after 3 attempts");
+    assert_eq!(message, "job move failed: move/2 exit status 1, after 3 attempts");
     // Once the job succeeds after all, the service starts.
     world.apply(&with_web("v1", job("v2")));
     world.until(60_000, |world| world.healthy("web") == 2 && world.rollout() == RolloutState::Done);

@@ -41,7 +41,7 @@ fn a_version_that_crashes_goes_back_before_its_deadline() {
     assert_eq!(world.revisions(), BTreeSet::from([unit("v1").revision()]));
     assert_eq!(world.fewest, 3, "one replica was tried and no more");
     let message = &world.state.services["web"].rollout.message;
-    assert!(message.starts_with("web/0 ended ") && message.contains(" times on n"), "{message}");
+    assert!(message.starts_with("web/0 exited ") && message.contains(" times on n"), "{message}");
     assert!(message.ends_with(": exit status 1"), "{message}");
     world.until(5_000, World::is_settled);
 }
@@ -63,7 +63,7 @@ fn a_version_has_failed_when_it_is_not_restarted_any_more() {
     world.apply(&next);
     world.until(2_000, |world| world.rollout() != RolloutState::Progressing);
     let message = &world.state.services["web"].rollout.message;
-    assert!(message.starts_with("web/0 ended 2 times on n"), "{message}");
+    assert!(message.starts_with("web/0 exited 2 times on n"), "{message}");
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn a_version_that_never_gets_healthy_goes_back_at_its_deadline() {
     world.run(9_000);
     assert_eq!(world.rollout(), RolloutState::Progressing);
     let status = world.status().services.remove(0).rollout.unwrap();
-    assert_eq!(status.message, "waits for web/0 (unhealthy)");
+    assert_eq!(status.message, "waiting for web/0 (unhealthy)");
     world.until(6_000, |world| world.rollout() == RolloutState::RolledBack);
     let message = &world.state.services["web"].rollout.message;
     assert!(message.contains("did not become ready within 10s (unhealthy)"), "{message}");

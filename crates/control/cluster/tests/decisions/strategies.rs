@@ -198,7 +198,7 @@ fn what_is_undone_goes_back_in_its_own_way() {
         assert_eq!((world.rollout(), world.revisions()), (RolloutState::RolledBack, only("v1")), "when it is done");
         let least = 4 - two.services["web"].update.unavailable() as usize;
         assert!(world.fewest_known >= least, "{} {:#?}", world.fewest_known, world.summary());
-        assert_eq!(world.state.services["web"].rollout.message, "undone by a user");
+        assert_eq!(world.state.services["web"].rollout.message, "it was undone");
     }
 }
 
@@ -369,7 +369,7 @@ fn what_comes_after_another_starts_and_changes_after_it() {
     while world.state.services["db"].rollout.state != RolloutState::Done {
         assert_eq!(world.placed(), 0, "it has not begun");
         let status = world.status().services.remove(1);
-        assert_eq!(status.rollout.unwrap().message, "waits for the service db");
+        assert_eq!(status.rollout.unwrap().message, "waiting for service db");
         world.run(50);
     }
     world.until(10_000, World::is_settled);
@@ -390,7 +390,7 @@ fn what_comes_after_something_bad_waits_and_keeps_what_it_has() {
     world.run(60_000);
     assert_eq!((world.rollout(), world.known_revisions()), (RolloutState::Progressing, only("v1")));
     let message = world.status().services.remove(1).rollout.unwrap().message;
-    assert_eq!(message, "waits for the service db, whose rollout has failed");
+    assert_eq!(message, "waiting for service db, whose rollout has failed");
     // A replica that is lost meanwhile comes back with the old version.
     let lost = world.node_of("web/0").unwrap();
     world.agents.get_mut(&lost).unwrap().lose_power();

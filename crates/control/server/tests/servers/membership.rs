@@ -100,7 +100,7 @@ fn a_server_is_removed_only_if_the_others_can_decide_without_it() {
     let error = group.block_on(client.remove_server(&format!("s{other}"), false)).unwrap_err().to_string();
     assert!(error.contains("only 1 of the 2 needed respond") && error.contains("--force"), "{error}");
     let error = group.block_on(client.remove_server("s9", false)).unwrap_err().to_string();
-    assert!(error.contains("no server \"s9\"") && error.contains("s0, s1, s2"), "{error}");
+    assert!(error.contains("server \"s9\" not found") && error.contains("s0, s1, s2"), "{error}");
     group.block_on(client.remove_server(&format!("s{dead}"), false)).unwrap();
     let mut left = vec![leader, other];
     left.sort_unstable();

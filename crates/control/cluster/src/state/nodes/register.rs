@@ -102,7 +102,7 @@ mod tests {
         sample.register("n1", "10.9.9.9");
         assert_eq!(sample.generation("n1"), 2);
         assert_eq!(sample.state.node_config(&name("n1")).unwrap().config.address, "10.9.9.9");
-        assert_eq!(sample.last_message(), "has the address 10.9.9.9 now");
+        assert_eq!(sample.last_message(), "address changed to 10.9.9.9");
     }
 
     #[test]
@@ -111,7 +111,7 @@ mod tests {
         sample.done(Command::Lease { at: time(1), node: name("n1"), lost: true, reason: "silent".into() });
         sample.register("n1", "10.0.0.9");
         assert!(sample.state.nodes["n1"].lost);
-        assert_eq!(sample.last_message(), "has the address 10.0.0.9 now");
+        assert_eq!(sample.last_message(), "address changed to 10.0.0.9");
     }
 
     #[test]

@@ -31,7 +31,7 @@ pub enum SpecRejection {
     #[error(transparent)]
     Volumes(VolumeSpecError),
     /// A daemon has no number of replicas that could be set.
-    #[error("cannot scale {service}: a daemon runs one replica on every eligible node")]
+    #[error("{service} is a daemon and cannot be scaled: it runs one replica on every eligible node")]
     ScaledDaemon {
         /// The service.
         service: ServiceName,

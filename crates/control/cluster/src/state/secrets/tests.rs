@@ -85,7 +85,7 @@ fn versions(sample: &Sample, text: &str) -> Vec<u64> {
 fn a_spec_that_names_a_secret_that_is_not_there_is_refused_with_what_to_do() {
     let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[]));
     let reason = refusal(sample.command(apply(&web("a"))));
-    assert!(reason.contains("service web names the secret \"db\""), "{reason}");
+    assert!(reason.contains("service web references secret \"db\""), "{reason}");
     assert!(reason.contains("`icefield secret set db`"), "{reason}");
     let (key, _) = with_key(&mut sample);
     sample.done(set(&key, "db", "x"));
@@ -145,7 +145,7 @@ fn a_node_gets_what_its_own_plan_names() {
 fn what_is_used_goes_by_force_alone() {
     let (mut sample, key) = settled();
     let reason = refusal(sample.command(remove("db", false)));
-    assert!(reason.starts_with("the secret db is used by web;"), "{reason}");
+    assert!(reason.starts_with("secret db is used by web;"), "{reason}");
     assert!(refusal(sample.command(remove("nothing", false))).contains("secret nothing not found"));
     sample.done(remove("db", true));
     assert!(view::secrets_of(&sample.state, &name("n1")).is_empty());

@@ -127,7 +127,7 @@ fn undo(
     };
     switch_back(record, replicas, placed, to);
     record.roll_back(to);
-    record.rollout.start_rollback("undone by a user".into(), at);
+    record.rollout.start_rollback("it was undone".into(), at);
     Ok(RolloutEvent::Undone { version: RolloutTarget::Revision(undone), back_to: RolloutTarget::Revision(to) })
 }
 
@@ -208,9 +208,9 @@ mod tests {
         let gone = revision("a").short();
         assert_eq!(ways(&sample), kept);
         let list = kept.iter().map(Revision::short).collect::<Vec<_>>().join(", ");
-        let refused = format!("the revision {gone} of web is not kept; kept are {list}");
+        let refused = format!("revision {gone} of web is not retained; available revisions: {list}");
         assert_eq!(refusal(sample.command(back("a"))), refused);
-        let already = format!("web is at {} already", revision("g").short());
+        let already = format!("web is already at {}", revision("g").short());
         assert_eq!(refusal(sample.command(back("g"))), already);
     }
 
@@ -229,7 +229,7 @@ mod tests {
         let record = &sample.state.services["web"];
         assert_eq!((record.target, record.rollout.state), (revision("b"), RolloutState::Progressing));
         assert_eq!(record.rollout.from, Some(revision("a")), "there is a way back from it again");
-        assert_eq!(refusal(sample.command(retry())), "the rollout of web is under way");
+        assert_eq!(refusal(sample.command(retry())), "the rollout of web is in progress");
         sample.step("b", RolloutStep::Fail { reason: "web/0 crashed".into() });
         sample.done(retry());
         assert_eq!(sample.state.services["web"].target, revision("b"), "also while it goes back");

@@ -119,8 +119,8 @@ mod tests {
             Applied::Outdated(Outdated::Spec(lines)) => {
                 assert_eq!(lines.len(), 2, "{lines:?}");
                 assert!(lines[0].starts_with(&format!("spec {} was applied ", web("b").revision().short())));
-                assert!(lines[0].ends_with("(version 4): service web differs"), "{lines:?}");
-                assert!(lines[1].ends_with("(version 5): service api differs"), "{lines:?}");
+                assert!(lines[0].ends_with("(version 4): service web changed"), "{lines:?}");
+                assert!(lines[1].ends_with("(version 5): service api changed"), "{lines:?}");
             }
             applied => panic!("{applied:?}"),
         }

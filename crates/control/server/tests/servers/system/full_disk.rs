@@ -41,7 +41,7 @@ fn a_server_alone_is_read_only_while_its_disk_is_full() {
             other => assert!(Instant::now() < until, "{other:?}"),
         }
     };
-    assert!(rejection.contains("nearly full") && rejection.contains("goes on by itself"), "{rejection}");
+    assert!(rejection.contains("nearly full") && rejection.contains("writes resume at"), "{rejection}");
     let history = group.block_on(group.client().history()).unwrap();
     assert!(history.entries.len() >= 5, "it can still be read");
     disk.empty();
