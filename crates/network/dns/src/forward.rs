@@ -89,8 +89,8 @@ impl Forwarder {
             };
             match timeout(Self::TIMEOUT, answer).await {
                 Ok(Ok(answer)) => return Some(answer),
-                Ok(Err(error)) => tracing::debug!(%resolver, %error, "the resolver cannot be asked"),
-                Err(_) => tracing::debug!(%resolver, "the resolver does not answer"),
+                Ok(Err(error)) => tracing::debug!(%resolver, %error, "cannot query the upstream resolver"),
+                Err(_) => tracing::debug!(%resolver, "upstream resolver timed out"),
             }
         }
         None
@@ -124,7 +124,7 @@ async fn query_tcp(query: &[u8], resolver: SocketAddr) -> io::Result<Vec<u8>> {
     stream.write_all(&[&length.to_be_bytes()[..], &question.sent].concat()).await?;
     let mut answer = vec![0; usize::from(stream.read_u16().await?)];
     stream.read_exact(&mut answer).await?;
-    question.answer(&answer).ok_or_else(|| io::Error::other("the answer is to another question"))
+    question.answer(&answer).ok_or_else(|| io::Error::other("the response does not match the query"))
 }
 
 /// A forwarded query.

@@ -19,10 +19,10 @@ use crate::zone::Zone;
 #[derive(Debug, thiserror::Error)]
 pub enum DnsError {
     /// The address stands for all addresses of the machine, so the server would answer everyone who can reach it.
-    #[error("{0} stands for all addresses of the machine, but DNS is for this node alone; use its own or 127.0.0.1")]
+    #[error("invalid DNS listen address {0}: must not be a wildcard, because DNS is for this node only; use its own address or 127.0.0.1")]
     Unspecified(SocketAddr),
     /// The server cannot listen on the address.
-    #[error("cannot answer DNS on {address}: {source}")]
+    #[error("cannot serve DNS on {address}: {source}")]
     Listen {
         /// The address.
         address: SocketAddr,
@@ -67,7 +67,7 @@ impl DnsServer {
             runtime.block_on(async {
                 let resolver = Arc::new(resolver);
                 let (Ok(udp), Ok(tcp)) = (UdpSocket::from_std(udp), TcpListener::from_std(tcp)) else {
-                    tracing::error!("cannot answer DNS: the sockets are unusable");
+                    tracing::error!("cannot serve DNS: the sockets are unusable");
                     return;
                 };
                 tokio::select! {
@@ -133,7 +133,7 @@ async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>) {
     let mut out = Vec::with_capacity(MAX_MESSAGE);
     loop {
         if let Err(error) = socket.readable().await {
-            tracing::error!(%error, "DNS is not answered any more");
+            tracing::error!(%error, "the DNS server has stopped");
             return;
         }
         for _ in 0..MAX_BATCH {

@@ -43,12 +43,12 @@ pub(crate) async fn serve(listener: TcpListener, resolver: Arc<Resolver>) {
                 tokio::spawn(async move {
                     let _permits = (permit, remote_permit);
                     if let Err(error) = connection(stream, &resolver, client).await {
-                        tracing::trace!(%error, "a connection has ended");
+                        tracing::trace!(%error, "connection closed");
                     }
                 });
             }
             Err(error) => {
-                tracing::debug!(%error, "no connection can be accepted");
+                tracing::debug!(%error, "cannot accept a connection");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }

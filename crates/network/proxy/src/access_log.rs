@@ -51,7 +51,7 @@ impl AccessLog {
         // There is no other place to tell of a failure.
         let _ = output.write_all(text.as_bytes()).and_then(|()| output.flush());
         if lost > 0 {
-            tracing::warn!("{lost} lines of the access log were left out");
+            tracing::warn!("dropped {lost} access log lines");
         }
     }
 }

@@ -110,7 +110,7 @@ impl Balancer {
     pub(crate) fn add_failure(&self, replica: &Replica, latency: Duration, now: Instant) {
         let is_outlier = replica.stats.lock().add_failure(latency, now);
         if is_outlier && self.replicas().filter(|other| other.is_ejected()).count() < self.replicas().count() / 2 {
-            replica.eject(&"it has failed several requests in a row");
+            replica.eject(&"too many consecutive failures");
         }
     }
 }

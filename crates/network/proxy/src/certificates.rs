@@ -67,12 +67,12 @@ impl Certificates {
     fn add(&mut self, source: &str, pem: &str) {
         let site = match SiteCertificate::from_pem(pem) {
             Ok(site) => site,
-            Err(error) => return tracing::warn!("{source} is not used: {error}"),
+            Err(error) => return tracing::warn!("ignoring {source}: {error}"),
         };
         let validity = site.check(Timestamp::EPOCH + UNIX_EPOCH.elapsed().unwrap_or_default().into());
         match validity {
             Ok(()) => self.first = self.first.take().or_else(|| Some(Arc::clone(&site.key))),
-            Err(error) => tracing::warn!("clients will refuse {source}: {error}"),
+            Err(error) => tracing::warn!("clients will reject {source}: {error}"),
         }
         let certificate = Arc::new(Certificate { site, is_valid: validity.is_ok() });
         for name in &certificate.site.names {
@@ -104,7 +104,7 @@ fn self_signed(names: Vec<String>) -> Option<Arc<CertifiedKey>> {
     let pem = parameters.self_signed(&key).ok()?.pem() + &key.serialize_pem();
     let file = fs::File::options().write(true).create(true).truncate(true).mode(0o600).open(SELF_SIGNED);
     if let Err(error) = file.and_then(|mut file| file.write_all(pem.as_bytes())) {
-        tracing::warn!("the self-signed certificate will change with the next start: {error}");
+        tracing::warn!("cannot save the self-signed certificate, so it will change on restart: {error}");
     }
     Some(SiteCertificate::from_pem(&pem).ok()?.key)
 }

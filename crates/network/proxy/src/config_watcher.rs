@@ -37,7 +37,7 @@ impl FileStamp {
 pub(crate) fn read_config(path: &Path) -> io::Result<ProxyConfig> {
     let failed = |cause: &dyn std::fmt::Display| io::Error::other(format!("cannot read {}: {cause}", path.display()));
     serde_json::from_slice(&fs::read(path).map_err(|error| failed(&error))?)
-        .map_err(|_| failed(&"its format is unknown"))
+        .map_err(|_| failed(&"unknown format"))
 }
 
 pub(crate) struct ConfigWatcher {
@@ -99,13 +99,13 @@ impl ConfigWatcher {
             Ok(config) => {
                 // The mesh's configuration changes with each replica, which would flood the log.
                 if config.mesh.is_none() {
-                    tracing::info!("the routes or certificates have changed");
+                    tracing::info!("reloaded routes and certificates");
                 }
                 self.identities = Arc::new(Identities::of(&config));
                 self.certificates = Arc::new(Certificates::of(&config));
                 self.config = config;
             }
-            Err(error) => tracing::warn!("the routes stay as they are: {error}"),
+            Err(error) => tracing::warn!("keeping the current routes: {error}"),
         }
     }
 

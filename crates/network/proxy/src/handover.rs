@@ -41,7 +41,7 @@ pub(crate) fn send(channel: &OwnedFd, listeners: &[Listener]) -> io::Result<()> 
         retry_on_intr(|| rustix::net::sendmsg(channel, &name, &mut control, SendFlags::NOSIGNAL))?;
     }
     signal(channel)?;
-    if wait(channel)? { Ok(()) } else { Err(io::Error::other("it has ended at its start")) }
+    if wait(channel)? { Ok(()) } else { Err(io::Error::other("the worker exited during startup")) }
 }
 
 /// Receives the sockets.

@@ -21,7 +21,7 @@ pub struct ListeningPort {
 
 /// The error for a text that is not a [`ListeningPort`].
 #[derive(Debug, thiserror::Error)]
-#[error("a port is written like https=443/tcp")]
+#[error("invalid port: expected NAME=NUMBER/PROTOCOL, such as https=443/tcp")]
 pub struct InvalidPort;
 
 /// A bound socket with the name of its port.

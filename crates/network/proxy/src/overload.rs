@@ -58,7 +58,7 @@ pub(crate) fn shed(proxy: &Proxy, tasks: &ClientTasks, limit: Bytes) {
         let evicted = top_consumers(held, limit.get() / UNIT_BYTES / 4);
         if let Some(one) = evicted.iter().min() {
             tracing::warn!(
-                "the memory is nearly full; the clients that hold most are cut off, such as {one} ({} in all)",
+                "near the memory limit; disconnecting the clients that use the most, such as {one} ({} in total)",
                 evicted.len()
             );
             tasks.iter().filter(|(client, ..)| evicted.contains(client)).for_each(|(.., task)| task.abort());

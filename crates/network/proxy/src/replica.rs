@@ -80,7 +80,7 @@ impl Replica {
         let mut stats = self.stats.lock();
         self.is_ejected.store(true, Relaxed);
         if stats.eject(Instant::now()) {
-            tracing::warn!("{} is avoided for now: {reason}", self.address);
+            tracing::warn!("ejected upstream {}: {reason}", self.address);
         }
     }
 

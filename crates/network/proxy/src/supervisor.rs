@@ -33,7 +33,7 @@ impl Worker {
     fn check(&mut self) {
         self.missed_heartbeats = if handover::has_heartbeat(&self.channel) { 0 } else { self.missed_heartbeats + 1 };
         if self.missed_heartbeats == MAX_MISSED_HEARTBEATS {
-            tracing::warn!("the worker has done nothing for {MAX_MISSED_HEARTBEATS} s, and is killed");
+            tracing::warn!("killing the worker: no heartbeat for {MAX_MISSED_HEARTBEATS} s");
             // It may just have ended by itself.
             let _ = self.process.start_kill();
         }
@@ -98,7 +98,7 @@ impl Supervisor {
                 _ = interrupt.recv() => break,
                 _ = replace.recv() => self.replace(&mut worker, self.program.clone()),
                 status = worker.process.wait() => {
-                    tracing::warn!("the worker has ended ({}); another one starts", status?);
+                    tracing::warn!("the worker exited ({}); restarting it", status?);
                     // A worker that ends again and again must not take a whole CPU.
                     tokio::time::sleep(Duration::from_millis(50)).await;
                     worker = self.start(&self.program).or_else(|_| self.start(SELF_EXE))?;
@@ -152,7 +152,7 @@ impl Supervisor {
                 self.retire(std::mem::replace(worker, next));
                 self.program = program;
             }
-            Err(error) => tracing::warn!("the worker stays, because {program} cannot replace it: {error}"),
+            Err(error) => tracing::warn!("keeping the current worker: cannot start {program}: {error}"),
         }
     }
 

@@ -39,22 +39,22 @@ impl Part {
 pub enum Reason {
     #[error("{setting} must be {range}")]
     OutOfRange { setting: &'static str, range: &'static str },
-    #[error("the name {0} is taken already")]
+    #[error("the name {0} is already in use")]
     DuplicateName(Name),
-    #[error("{0} is neither a node nor a device nor a switch")]
+    #[error("{0} is not a node, device or switch")]
     UnknownOwner(Name),
     #[error("{0} is not a port")]
     UnknownPort(PortName),
-    #[error("{0} has a link already")]
+    #[error("{0} already has a link")]
     PortInUse(PortName),
     #[error("{0} is not a node or a device with a link")]
     NoStation(Name),
-    #[error("no links and switches lead from {from} to {to}")]
+    #[error("no route from {from} to {to}")]
     NoRoute { from: Name, to: Name },
     #[error("there are no VLANs or addresses left for flow {0}")]
     TooManyFlows(Name),
     #[error(
-        "with the period of flow {0}, the schedule would repeat only after more than 1s, or 10,000 of the shortest period"
+        "the period of flow {0} makes the cycle too long: the limit is 1s, or 10,000 times the shortest period"
     )]
     CycleTooLong(Name),
     #[error("flow {flow} needs {} on its fastest route, more than its deadline; the link {} → {} takes longest", needs.rounded(), link[0], link[1])]
@@ -63,17 +63,17 @@ pub enum Reason {
     PeriodTooShort { flow: Name, needs: Nanos, link: [PortName; 2] },
     #[error("flow {flow} does not fit: the link {} → {} would be busy for {percent}% of the time", link[0], link[1])]
     Overloaded { flow: Name, link: [PortName; 2], percent: u64 },
-    #[error("flows {flow} and {other} meet on the link {} → {} sooner or later, whenever they start", link[0], link[1])]
+    #[error("flows {flow} and {other} collide on the link {} → {} at any offset", link[0], link[1])]
     Incompatible { flow: Name, other: Name, link: [PortName; 2] },
     #[error("no schedule was found with flow {flow}: the link {} → {} would be busy for {percent}% of the time", link[0], link[1])]
     NotFound { flow: Name, link: [PortName; 2], percent: u64 },
-    #[error("the schedule is too large: the search had reached its limit at flow {0}")]
+    #[error("the schedule is too large: the search reached its limit at flow {0}")]
     TooLarge(Name),
-    #[error("the link {} → {} needs {needs} entries in its gate list, and can have {has}", link[0], link[1])]
+    #[error("the link {} → {} needs {needs} entries in its gate list, but the limit is {has}", link[0], link[1])]
     GateListTooLong { link: [PortName; 2], needs: usize, has: u32 },
     #[error("no queue is left for flow {flow} on the link {} → {}", link[0], link[1])]
     NoQueue { flow: Name, link: [PortName; 2] },
-    #[error("a frame of other traffic can delay flow {flow} by {} on the link {} → {}, which has no gates", delay.rounded(), link[0], link[1])]
+    #[error("a best-effort frame can delay flow {flow} by {} on the link {} → {}, which has no gates", delay.rounded(), link[0], link[1])]
     Blocked { flow: Name, delay: Nanos, link: [PortName; 2] },
 }
 
@@ -84,9 +84,9 @@ impl Reason {
             Self::UnknownOwner(_) => "declare it with node(), device() or switch()",
             Self::UnknownPort(_) => "name one of the switch's ports, or a network interface like eth1",
             Self::NoQueue { .. } => "give link() more queues, or shaper = \"launch-time\", with which flows share one",
-            Self::GateListTooLong { .. } => "equal periods need the fewest; a node with shaper = \"launch-time\" needs none",
-            Self::Blocked { .. } => "give tsn() at least that jitter, or the link shaper = \"gates\"",
-            Self::TooManyFlows(_) => "tsn() has first_vlan and subnet",
+            Self::GateListTooLong { .. } => "equal periods need the fewest entries; a node with shaper = \"launch-time\" needs none",
+            Self::Blocked { .. } => "set at least that jitter in tsn(), or shaper = \"gates\" on the link",
+            Self::TooManyFlows(_) => "adjust first_vlan or subnet in tsn()",
             Self::CycleTooLong(_) | Self::Incompatible { .. } | Self::TooLarge(_) => {
                 "periods that are equal, or small multiples of each other, fit together best"
             }

@@ -80,7 +80,7 @@ impl Agent {
             free_address(&dirs, address, SocketType::STREAM).await;
             let server = DnsServer::start(address, found.zone(), &forward, seed())?;
             config.base_env.insert("ICEFIELD_DNS".into(), server.address().to_string());
-            tracing::info!(address = %server.address(), "DNS is answered");
+            tracing::info!(address = %server.address(), "serving DNS");
             dns = Some(server);
             discovery = Some(found);
         }

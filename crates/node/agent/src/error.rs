@@ -42,14 +42,14 @@ pub enum AgentError {
         supported: u32,
     },
     /// Another agent uses the directory.
-    #[error("another agent runs with the directory {}; stop it first, or give this one a directory of its own", directory.display())]
+    #[error("another agent is using the data directory {}; stop it first, or use a different directory", directory.display())]
     Running {
         /// The directory.
         directory: PathBuf,
     },
     /// The directory belongs to another node.
     #[error(
-        "the directory {} belongs to node {owner}, not to {node}; give this node a directory of its own", directory.display()
+        "the data directory {} belongs to node {owner}, not to {node}; use a separate directory for each node", directory.display()
     )]
     OtherNode {
         /// The directory.
@@ -69,16 +69,16 @@ pub enum AgentError {
         source: io::Error,
     },
     /// The kernel gave the agent no timer.
-    #[error("cannot get a timer: {0}; `ulimit -n` says how many files it may have open")]
+    #[error("cannot create a timer: {0}; check the open file limit (`ulimit -n`)")]
     Timer(#[source] io::Error),
     /// The DNS server cannot start.
     #[error(transparent)]
     Dns(#[from] DnsError),
     /// The configuration has no command to start supervisors with.
-    #[error("the agent was not told how to start a supervisor: its shim command is empty")]
+    #[error("invalid agent config: the shim command is empty")]
     NoShim,
     /// Replicas were killed, but still exist after the timeout.
-    #[error("{count} replicas of {} were killed and have not ended yet; try again", directory.display())]
+    #[error("{count} replicas of {} were killed but have not exited yet; try again", directory.display())]
     Lingering {
         /// The directory.
         directory: PathBuf,
@@ -86,6 +86,6 @@ pub enum AgentError {
         count: usize,
     },
     /// The agent's main task ended unexpectedly.
-    #[error("the agent failed; what it was doing when it did is in the log")]
+    #[error("the agent crashed; see its log")]
     Failed,
 }

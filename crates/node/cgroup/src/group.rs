@@ -107,7 +107,7 @@ impl Groups {
             if let Err(error) = remove_with_subgroups(group)
                 && error.kind() != io::ErrorKind::NotFound
             {
-                tracing::debug!(group = %group.display(), %error, "a cgroup stays");
+                tracing::debug!(group = %group.display(), %error, "cannot remove a cgroup");
             }
             remove_empty_parents(group);
         }
@@ -228,11 +228,11 @@ fn delegate(own: &Path, instance: &str) -> Result<PathBuf, CgroupError> {
 /// An error of creating the agent's cgroups.
 #[derive(Debug, thiserror::Error)]
 enum CgroupError {
-    #[error("cannot make {}: {source}", directory.display())]
+    #[error("cannot create {}: {source}", directory.display())]
     Create { directory: PathBuf, source: io::Error },
     #[error("{} has no memory and cpu controllers", .0.display())]
     NoControllers(PathBuf),
-    #[error("cannot hand controllers down, {}: {source}", path.display())]
+    #[error("cannot delegate cgroup controllers: {}: {source}", path.display())]
     Delegate { path: PathBuf, source: io::Error },
 }
 

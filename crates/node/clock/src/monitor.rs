@@ -113,7 +113,7 @@ async fn measure(
         match opened.map(|opened| opened.and_then(|mut open| open.write(&report, as_of).map(|()| open))) {
             Some(Ok(open)) => segment = Some(open),
             Some(Err(error)) if !std::mem::replace(&mut has_warned, true) => {
-                tracing::info!(%error, path = %config.segment.display(), "the clock's bound is not published");
+                tracing::info!(%error, path = %config.segment.display(), "cannot publish the clock error bound");
             }
             _ => {}
         }

@@ -32,13 +32,13 @@ const GPSD_DIRECTORIES: [&str; 5] =
 enum ReceiverError {
     #[error("cannot be read: {0}")]
     Line(#[from] io::Error),
-    #[error("sends no RMC sentence of NMEA; is its baud right?")]
+    #[error("sends no NMEA RMC sentence; check its baud rate")]
     NoData,
-    #[error("sends a time that stands still or jumps")]
+    #[error("sends a time that is frozen or jumps")]
     Erratic,
     #[error("has no fix")]
     NoFix,
-    #[error("is read, but chrony does not take its time: {0}")]
+    #[error("works, but its time cannot be sent to chrony: {0}")]
     Chrony(io::Error),
 }
 
@@ -77,7 +77,7 @@ async fn read(
         let length = length?;
         let now = wall();
         if length == 0 {
-            return Err(io::Error::other("the line has hung up").into());
+            return Err(io::Error::other("the serial line hung up").into());
         }
         if let Some(sentence) = sentences.feed(&bytes[..length], now) {
             deadline = Instant::now() + READ_TIMEOUT;

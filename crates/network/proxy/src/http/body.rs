@@ -96,7 +96,7 @@ impl Body for RequestBody {
             None => {}
         }
         if progress.is_too_large() {
-            return Poll::Ready(Some(Err("the body is too large".into())));
+            return Poll::Ready(Some(Err("request body too large".into())));
         }
         // Some servers merge trailers into the headers, which would let a client forge those of the gateway.
         let frame = frame.filter(|frame| !frame.as_ref().is_ok_and(Frame::is_trailers));
@@ -188,7 +188,7 @@ impl Body for ResponseBody {
             return Poll::Ready(Some(Err(failure)));
         }
         if matches!(self.content, Content::Replica(_)) && self.exchange.is_revoked() {
-            return Poll::Ready(Some(Err("the rules no longer allow the request".into())));
+            return Poll::Ready(Some(Err("the mesh policy no longer allows the request".into())));
         }
         let polled = Pin::new(&mut self.content).poll_frame(context);
         self.exchange.set_waiting(polled.is_pending());

@@ -13,26 +13,26 @@ use super::headers::set;
 pub(super) enum Rejection {
     #[error("the request's host, path or body is malformed or ambiguous")]
     Malformed,
-    #[error("a name and a password are needed")]
+    #[error("authentication required")]
     Unauthorized,
-    #[error("requests from this address are not served")]
+    #[error("access denied for this client address")]
     Forbidden,
-    #[error("no rule of the mesh allows this call")]
+    #[error("denied: no mesh rule allows this call")]
     Denied,
-    #[error("the mesh takes calls only from replicas that name the service in `uses`")]
+    #[error("unknown caller: the mesh accepts calls only from replicas that list the service in `uses`")]
     UnknownCaller,
-    #[error("there is no route for this host and path")]
+    #[error("no route matches this host and path")]
     NoRoute,
-    #[error("the body is too large")]
+    #[error("request body too large")]
     TooLarge,
     /// The time until the next request is served.
     #[error("too many requests")]
     RateLimited(Duration),
-    #[error("the service has given no valid answer")]
+    #[error("invalid response from upstream")]
     BadResponse,
-    #[error("the service cannot be reached")]
+    #[error("upstream unreachable")]
     Unreachable,
-    #[error("the service has not answered in time")]
+    #[error("upstream timed out")]
     Timeout,
 }
 

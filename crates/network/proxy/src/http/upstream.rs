@@ -152,7 +152,7 @@ impl Upstream<'_> {
                     return Ok(response.map(|()| Content::Replica(lease)));
                 }
                 Ok(response) if response.status() == StatusCode::SERVICE_UNAVAILABLE => {
-                    replica.eject(&"the proxy on its node cannot reach it");
+                    replica.eject(&"unreachable from the mesh proxy on its node");
                     (copy(), Rejection::Unreachable)
                 }
                 Err(SendError::NotSent) => (Some(std::mem::take(request.body_mut())), Rejection::Unreachable),

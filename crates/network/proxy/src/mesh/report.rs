@@ -46,7 +46,7 @@ impl Denials {
         if last.is_none_or(|last| last.elapsed() > Duration::from_secs(10)) {
             *last = Some(Instant::now());
             tracing::warn!(
-                "a call to {target} was refused: it is from no replica that names a service of the mesh in `uses`"
+                "denied a call to {target}: the caller is not a replica that lists a mesh service in `uses`"
             );
         }
     }
@@ -84,7 +84,7 @@ async fn report_loop(proxy: &Arc<Proxy>, sockets: &mut OwnSockets) {
         drop(table);
         if written.as_ref() != Some(&report) {
             written = write(MeshReport::FILE, &report)
-                .inspect_err(|error| tracing::warn!("the agent cannot be told: {error}"))
+                .inspect_err(|error| tracing::warn!("cannot write the mesh report for the agent: {error}"))
                 .ok()
                 .map(|()| report);
         }

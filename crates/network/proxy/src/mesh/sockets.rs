@@ -31,7 +31,7 @@ impl OwnSockets {
             if !self.open.contains_key(&address)
                 && let Err(error) = self.listen(proxy, address)
             {
-                problem = Some(format!("the mesh cannot listen at {address}: {error}"));
+                problem = Some(format!("the mesh cannot listen on {address}: {error}"));
             }
         }
         problem

@@ -53,7 +53,7 @@ pub(crate) async fn open_tunnel(
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
         Ok((CONNECTED, stream)) => return Ok(stream),
         Ok((DENIED, _)) => return Err(NotConnected::Denied),
-        Ok(_) => replica.eject(&"the proxy on its node cannot reach it"),
+        Ok(_) => replica.eject(&"unreachable from the mesh proxy on its node"),
         Err(error) => replica.eject(&error),
     }
     Err(NotConnected::Unreachable)

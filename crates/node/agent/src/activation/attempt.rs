@@ -164,7 +164,7 @@ impl Attempt {
                         && machine.profile.as_ref().is_some_and(|p| p.system == before.system)
                 });
                 // A switch may report errors though the system is active.
-                let reason = format!("{}; going back: {error}", self.reason);
+                let reason = format!("{}; rollback failed: {error}", self.reason);
                 if is_back && self.step == Step::SwitchBack && !self.restart {
                     self.set_step(Step::RolledBack);
                     self.reason = reason;
@@ -189,10 +189,10 @@ impl Attempt {
                 self.set_step(Step::SetProfile);
             }
             Step::Reboot if self.is_past_deadline(clock) => {
-                self.roll_back("the machine did not restart".into(), machine, clock)
+                self.roll_back("the machine did not reboot".into(), machine, clock)
             }
             Step::RebootBack if self.is_past_deadline(clock) => {
-                self.on_result(Err("the machine did not restart".into()), machine, clock)
+                self.on_result(Err("the machine did not reboot".into()), machine, clock)
             }
             _ => {}
         }
@@ -207,7 +207,7 @@ impl Attempt {
             Ok(true) => self.set_step(Step::Active),
             _ if !self.is_past_deadline(clock) => {}
             Ok(false) => self.roll_back(
-                format!("it did well, but not for {} within {}", self.desired.healthy_for, self.desired.confirm),
+                format!("the node did not stay healthy for {} within {}", self.desired.healthy_for, self.desired.confirm),
                 machine,
                 clock,
             ),
@@ -221,7 +221,7 @@ impl Attempt {
     /// other attempt can begin.
     pub(super) fn supersede(&mut self, machine: &MachineState, clock: &Clock) -> bool {
         if self.step.is_unconfirmed() {
-            self.roll_back("another system was asked for before this one was confirmed".into(), machine, clock);
+            self.roll_back("superseded by another system before it was confirmed".into(), machine, clock);
         }
         self.step.is_before_the_switch() || self.step.state().is_final()
     }
@@ -235,8 +235,8 @@ impl Attempt {
         }
         let runs = |system: &StorePath| machine.running.as_ref() == Some(system);
         let came_back = || {
-            let with = machine.running.as_ref().map_or("no system that is known".to_owned(), StorePath::short);
-            format!("the machine came back with {with}")
+            let with = machine.running.as_ref().map_or("an unknown system".to_owned(), StorePath::short);
+            format!("the machine booted into {with}")
         };
         match self.step {
             Step::Reboot if restarted && runs(&self.desired.path) => self.await_confirmation(clock),
@@ -245,7 +245,7 @@ impl Attempt {
                 self.since = clock.uptime;
                 if self.tries >= MAX_TRIES {
                     self.roll_back(
-                        format!("the machine was restarted {} times before it was confirmed", self.tries),
+                        format!("the machine rebooted {} times before the system was confirmed", self.tries),
                         machine,
                         clock,
                     );
@@ -254,11 +254,11 @@ impl Attempt {
             Step::Confirm if runs(&self.desired.path) => {}
             Step::Reboot | Step::Confirm if restarted => self.roll_back(came_back(), machine, clock),
             Step::Confirm => {
-                self.roll_back("another system runs than the one that was switched to".into(), machine, clock)
+                self.roll_back("the running system is not the one that was activated".into(), machine, clock)
             }
             Step::RebootBack if restarted => match &self.before {
                 Some(before) if runs(&before.system) => self.set_step(Step::RolledBack),
-                _ if self.tries + 1 >= MAX_TRIES => self.fail(format!("{}; going back: {}", self.reason, came_back())),
+                _ if self.tries + 1 >= MAX_TRIES => self.fail(format!("{}; rollback failed: {}", self.reason, came_back())),
                 _ => {
                     let tries = self.tries + 1;
                     self.set_step(Step::SwitchBack);
@@ -266,7 +266,7 @@ impl Attempt {
                 }
             },
             Step::SetProfile | Step::Switch if self.tries + 1 >= MAX_TRIES => {
-                let reason = format!("the agent was ended {} times while {}", self.tries + 1, self.step.description());
+                let reason = format!("the agent was interrupted {} times while {}", self.tries + 1, self.step.description());
                 self.roll_back(reason, machine, clock);
             }
             Step::SetProfile | Step::Switch => self.tries += 1,
@@ -286,7 +286,7 @@ impl Attempt {
     /// Begins to go back to the previous system, if there is one.
     pub(super) fn roll_back(&mut self, reason: String, machine: &MachineState, clock: &Clock) {
         let Some(before) = &self.before else {
-            return self.fail(format!("{reason}; there is no system before to go back to"));
+            return self.fail(format!("{reason}; no previous system to roll back to"));
         };
         // If the previous system still runs, or runs again, no further restart is needed.
         self.restart &= machine.running.as_ref() != Some(&before.system);

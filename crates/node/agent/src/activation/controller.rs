@@ -115,7 +115,7 @@ impl Activation {
         let (machine, clock) = self.observe(&BTreeSet::new());
         if let Some(attempt) = &mut self.attempt {
             if attempt.step.is_unconfirmed() && self.timer.has_expired(attempt) {
-                attempt.roll_back("its agent did not come back, so the rollback timer fired".into(), &machine, &clock);
+                attempt.roll_back("the agent did not restart, so the rollback timer fired".into(), &machine, &clock);
             }
             attempt.resume(&machine, &clock);
         }
@@ -205,7 +205,7 @@ impl Activation {
                 true
             }
             Err(error) => {
-                self.problem = Some(format!("the activation does not go on: {error}"));
+                self.problem = Some(format!("activation is blocked: {error}"));
                 false
             }
         }
@@ -268,7 +268,7 @@ impl Activation {
                 match result {
                     Ok(()) => {
                         let since = *self.healthy_since.get_or_insert(clock.uptime.max(since));
-                        self.confirmation = format!("does well; must do so for {}", attempt.desired.healthy_for);
+                        self.confirmation = format!("healthy; must stay so for {}", attempt.desired.healthy_for);
                         let enough = clock.uptime - since >= attempt.desired.healthy_for;
                         attempt.on_health(Ok(enough), &machine, &clock);
                     }
@@ -311,21 +311,21 @@ impl Activation {
         let mut drift = Vec::new();
         match &machine.profile {
             Some(profile) if profile.system == path => {}
-            Some(profile) => drift.push(format!("someone has set the system profile to {}", profile.system)),
-            None => drift.push("there is no system profile any more".to_owned()),
+            Some(profile) => drift.push(format!("the system profile was manually set to {}", profile.system)),
+            None => drift.push("the system profile is missing".to_owned()),
         }
         if drift.is_empty() && machine.running.as_ref() != Some(&path) {
-            let running = machine.running.as_ref().map_or("no system that is known".to_owned(), ToString::to_string);
-            drift.push(format!("{running} runs instead"));
+            let running = machine.running.as_ref().map_or("an unknown system".to_owned(), ToString::to_string);
+            drift.push(format!("{running} is running instead"));
             if self.corrected.is_none_or(|corrected| corrected.elapsed() >= DRIFT_CORRECTION_INTERVAL) {
                 self.corrected = Some(Instant::now());
                 let limit = attempt.desired.confirm.duration();
                 match self.host.execute(MachineChange::Switch(path), limit).await {
                     Ok(()) => {
-                        tracing::warn!("{running} ran instead of the node's system; switched back");
-                        drift = vec![format!("{running} ran instead; switched back")];
+                        tracing::warn!("{running} was running instead of the desired system; switched back");
+                        drift = vec![format!("{running} was running instead; switched back")];
                     }
-                    Err(error) => drift.push(format!("it cannot be switched back: {error}")),
+                    Err(error) => drift.push(format!("cannot switch back: {error}")),
                 }
             }
         }
@@ -355,7 +355,7 @@ impl Activation {
 /// Returns the error of a change, unless it only says that units have failed which the new system has left as they were.
 fn without_unrelated_units(error: HostError, attempt: &Attempt) -> Result<(), HostError> {
     let HostError::UnitsFailed(mut units) = error else { return Err(error) };
-    tracing::warn!(?units, "units have failed during the switch");
+    tracing::warn!(?units, "systemd units failed during the switch");
     if let Some(before) = &attempt.before {
         units.retain(|unit| failed_units::differs(unit, before.system.as_ref(), attempt.desired.path.as_ref()));
     }
@@ -377,9 +377,9 @@ fn check_node(attempt: &Attempt, input: &ActivationInput, contact: Uptime, clock
 /// The reason why a node is not well after a change.
 #[derive(Debug, Clone, thiserror::Error)]
 enum NodeProblem {
-    #[error("no server answers")]
+    #[error("no server is reachable")]
     NoServer,
-    #[error("{0} does not do well, and did before")]
+    #[error("{0} is no longer healthy")]
     Replica(ReplicaId),
     /// The health check of the node's base failed.
     #[error("{0}")]

@@ -154,10 +154,10 @@ impl Host {
             fetched = self.realise(path, &second, limit).await;
         }
         if let Err(error) = &fetched {
-            tracing::warn!(%path, "fetching from other nodes failed, so only caches are asked: {error}");
+            tracing::warn!(%path, "cannot fetch from peers, falling back to binary caches: {error}");
         }
         for problem in cache.peer_problems() {
-            tracing::warn!(%path, "another node was passed over: {problem}");
+            tracing::warn!(%path, "skipped a peer: {problem}");
         }
         fetched.is_ok()
     }
@@ -282,19 +282,19 @@ fn check_status(command: &[String], status: ExitStatus, output: &[u8]) -> Result
 pub(super) enum HostError {
     #[error("the command is empty")]
     NoCommand,
-    #[error("{0} is not there")]
+    #[error("{0} not found")]
     ExecutableNotFound(String),
     #[error("{program}: {source}")]
     Spawn { program: String, source: io::Error },
-    #[error("{program} took longer than {} ms", limit.as_millis())]
+    #[error("{program} timed out after {} ms", limit.as_millis())]
     TimedOut { program: String, limit: Duration },
     /// The command ended with an error. `output` is the last line that it wrote.
-    #[error("{program} ended with {status}{}{output}", if output.is_empty() { "" } else { ": " })]
+    #[error("{program} failed with {status}{}{output}", if output.is_empty() { "" } else { ": " })]
     Failed { program: String, status: ExitStatus, output: String },
     /// The system is active, but these units have failed.
     #[error("these units have failed: {}", .0.join(", "))]
     UnitsFailed(Vec<String>),
-    #[error("{0} is no NixOS system: it has no bin/switch-to-configuration")]
+    #[error("{0} is not a NixOS system: it has no bin/switch-to-configuration")]
     NoSystem(StorePath),
     #[error("cannot write {}: {source}", path.display())]
     Unwritable { path: PathBuf, source: io::Error },

@@ -62,19 +62,19 @@ impl Step {
     /// Returns a description of the step for messages.
     pub(super) const fn description(self) -> &'static str {
         match self {
-            Self::Fetch => "fetching it",
-            Self::Verify => "verifying it",
+            Self::Fetch => "fetching the system",
+            Self::Verify => "verifying the system",
             Self::AwaitDrain => "waiting to be drained",
             Self::SetProfile => "setting the profile",
             Self::Switch => "switching",
-            Self::Reboot => "restarting the machine",
+            Self::Reboot => "rebooting",
             Self::Confirm => "confirming",
-            Self::Active => "running it",
-            Self::RestoreProfile => "setting the profile back",
+            Self::Active => "running the system",
+            Self::RestoreProfile => "restoring the profile",
             Self::SwitchBack => "switching back",
-            Self::RebootBack => "restarting the machine to go back",
-            Self::RolledBack => "having gone back",
-            Self::Failed => "having failed",
+            Self::RebootBack => "rebooting to roll back",
+            Self::RolledBack => "rolled back",
+            Self::Failed => "failed",
         }
     }
 }

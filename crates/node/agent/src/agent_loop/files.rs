@@ -30,7 +30,7 @@ impl AgentLoop {
             others.all(|(other, _)| self.state.is_healthy(other))
         };
         for id in self.reloads.due_restarts(now, others_are_healthy) {
-            tracing::info!(replica = %id, "started anew, because a file has changed");
+            tracing::info!(replica = %id, "restarting because a config file changed");
             self.state.restart(&id);
         }
     }
@@ -95,7 +95,7 @@ impl AgentLoop {
 
     /// Reports the reason for which a running replica keeps the files that it has.
     fn keep_files(&mut self, id: &ReplicaId, reason: &dyn Display) {
-        self.state.set_message(id, Some(format!("{reason}; the last good one stays")));
+        self.state.set_message(id, Some(format!("{reason}; keeping the last good version")));
     }
 
     /// Continues with a replica whose templates were rendered.
@@ -105,7 +105,7 @@ impl AgentLoop {
         match purpose {
             RenderPurpose::Start(incarnation) => {
                 let files = match self.stopping {
-                    true => Err(StartError::retryable("the agent ends")),
+                    true => Err(StartError::retryable("the agent is shutting down")),
                     false => files.map_err(StartError::retryable),
                 };
                 let launched = files.and_then(|files| self.launch(&id, incarnation, &files, Some(rendered_from)));

@@ -68,8 +68,8 @@ pub(super) fn watch_memory(run: &mut Run) {
 
 fn describe(run: &Run) -> String {
     let killed = match last_killed(&run.oom_kills.groups) {
-        Some((name, pid)) => format!("its process {name} ({pid}) was killed"),
-        None => "one of its processes was killed".to_owned(),
+        Some((name, pid)) => format!("process {name} ({pid}) was OOM-killed"),
+        None => "a process was OOM-killed".to_owned(),
     };
-    format!("{killed}: out of memory (limit {}); declare more memory", run.spec.memory)
+    format!("{killed}: out of memory (limit {}); raise the memory limit", run.spec.memory)
 }

@@ -41,10 +41,10 @@ impl NodeMesh {
         let (is_ready, what) = match unit.run {
             Run::Mesh {} => (self.state.is_configured, "its configuration"),
             _ if !self.planned.as_ref()?.replicas.contains(id) => return None,
-            _ => (self.state.served.as_ref().is_some_and(|served| served.contains(id)), "the proxy of the mesh"),
+            _ => (self.state.served.as_ref().is_some_and(|served| served.contains(id)), "the mesh proxy"),
         };
         let reason = self.state.problem.as_ref().map(|problem| format!(": {problem}")).unwrap_or_default();
-        (!is_ready).then(|| format!("waits for {what}{reason}"))
+        (!is_ready).then(|| format!("waiting for {what}{reason}"))
     }
 }
 
@@ -251,7 +251,7 @@ impl AgentLoop {
     pub(super) fn mesh_problem(&self) -> Option<String> {
         let (plan, planned) = self.generation.plan().zip(self.mesh.planned.as_ref())?;
         let is_open = planned.is_closed && planned.firewall.is_none() && !shares_machine(&plan.address);
-        let open = "the ports of services are open beside the mesh: closing them needs root and nft (Debian: apt install nftables)";
+        let open = "the mesh can be bypassed: firewalling service ports needs root and nft (Debian: apt install nftables)";
         self.mesh.state.problem.clone().or_else(|| is_open.then(|| open.into()))
     }
 }

@@ -168,7 +168,7 @@ impl AgentLoop {
                     self.runs.resume_sandbox(&run, process, watch, &mut self.tasks)
                 }
                 Some((process, watch)) => {
-                    tracing::info!(replica = %id, pid = process.pid(), "taken over");
+                    tracing::info!(replica = %id, pid = process.pid(), "adopted");
                     run.adopt(process.clone(), self.state.is_healthy(&id));
                     watch_memory(&mut run);
                     self.runs.wait_for_exit(&run, process, watch, &mut self.tasks);

@@ -16,7 +16,7 @@ use crate::replica::{NumberedRunEvent, RunEvent, used_ports_from};
 impl AgentLoop {
     /// Begins to start a replica: at once, or after its templates are rendered.
     pub(super) fn start(&mut self, id: &ReplicaId, incarnation: Incarnation) -> Result<(), StartError> {
-        let plan = self.generation.plan().ok_or_else(|| StartError::retryable("there is no plan"))?;
+        let plan = self.generation.plan().ok_or_else(|| StartError::retryable("no node config has been received"))?;
         let drafts = self.launcher.draft_files(plan, id, id, &incarnation, &self.requirements.secrets)?;
         if drafts.have_templates() {
             self.renderer.render(id, drafts, RenderPurpose::Start(incarnation), &mut self.tasks);
@@ -36,9 +36,9 @@ impl AgentLoop {
         files: &[RenderedFile],
         rendered_from: Option<Revision>,
     ) -> Result<(), StartError> {
-        let plan = self.generation.plan().ok_or_else(|| StartError::retryable("there is no plan"))?;
+        let plan = self.generation.plan().ok_or_else(|| StartError::retryable("no node config has been received"))?;
         if !plan.replicas.get(id).is_some_and(|wanted| incarnation.is_of(plan, wanted)) {
-            return Err(StartError::retryable("the plan has changed while its files were made"));
+            return Err(StartError::retryable("the node config changed while the replica's files were being rendered"));
         }
         if let Some((replica, planned)) = plan.replicas.get(id).zip(plan.unit(id)) {
             self.check_volumes(&planned.unit, replica)?;
@@ -52,7 +52,7 @@ impl AgentLoop {
 
     pub(super) fn on_not_started(&mut self, id: &ReplicaId, error: StartError) {
         let StartError { message, retry, used_port } = error;
-        tracing::warn!(replica = %id, "not started: {message}");
+        tracing::warn!(replica = %id, "failed to start: {message}");
         if let Some(port) = used_port.filter(|port| self.is_foreign(id, *port)) {
             // The servers would choose the next port. If that is in use as well, the replica would fail once for each.
             let used = used_ports_from(port).into_iter().filter(|used| !self.runs.use_port(*used));

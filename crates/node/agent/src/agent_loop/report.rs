@@ -73,7 +73,7 @@ impl AgentLoop {
             return None;
         }
         Some(format!(
-            "this agent activates no systems, so {} is left to others; --system-profile has it do so",
+            "cannot activate {}: system activation is disabled on this agent; enable it with --system-profile",
             desired.path.short()
         ))
     }

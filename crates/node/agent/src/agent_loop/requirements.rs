@@ -87,7 +87,7 @@ impl Requirements {
         let is_known =
             |used: &ServiceName| self.endpoints.is_known(&self.dirs.endpoints_of(&id.service, &used.clone().into()));
         let service = planned.gateway.services().into_iter().find(|service| !is_known(service))?;
-        Some(format!("waits for the endpoints of {service}: no server has told them yet"))
+        Some(format!("waiting for the endpoints of {service} from a server"))
     }
 
     /// Returns what a replica of `unit` waits for, if it cannot start yet.
@@ -104,7 +104,7 @@ impl Requirements {
         let mut services = unit.files.values().flat_map(|file| file.peers());
         let is_unknown = |used: &_| !self.endpoints.is_known(&self.dirs.endpoints_of(&id.service, used));
         let service = services.find(is_unknown)?;
-        Some(format!("waits for the endpoints of {service}: no server has told them yet"))
+        Some(format!("waiting for the endpoints of {service} from a server"))
     }
 }
 
@@ -132,7 +132,7 @@ impl AgentLoop {
             // After a restart of the agent, everything is missing for a moment, also for the replicas that run.
             let runs = plan.replicas.get(id).is_some_and(|replica| self.state.runs(id, &replica.revision));
             if !runs && self.state.waits_for(id) != Some(reason) {
-                tracing::info!(replica = %id, "cannot be started for now: {reason}");
+                tracing::info!(replica = %id, "cannot start yet: {reason}");
             }
         }
         self.state.set_waiting(waiting);

@@ -69,7 +69,7 @@ impl AgentLoop {
             match resize(run, &self.launcher.groups, from, to) {
                 Ok(()) => tracing::info!(replica = %id, "resized to {to}"),
                 Err(error) => {
-                    tracing::warn!(replica = %id, %error, "cannot be resized to {to} now");
+                    tracing::warn!(replica = %id, %error, "cannot resize to {to}; will retry");
                     self.sizes.schedule(now + RETRY_DELAY);
                 }
             }

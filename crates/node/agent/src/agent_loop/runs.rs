@@ -86,7 +86,7 @@ impl Runs {
             stopping.flat_map(|(id, run)| run.spec.incarnation.ports.values().map(move |port| (*port, id))).collect();
         let waiting = plan.replicas.iter().filter_map(|(id, replica)| {
             let (port, holder) = replica.ports.values().find_map(|port| holders.get_key_value(port))?;
-            Some((id.clone(), format!("waits for port {port}, until {holder} has stopped")))
+            Some((id.clone(), format!("waiting for port {port}, until {holder} has stopped")))
         });
         waiting.collect()
     }
@@ -112,7 +112,7 @@ impl Runs {
         let has_excess =
             |id: &ReplicaId| teams.of(&id.service).and_then(|team| excess.get(&team)).is_some_and(|bytes| *bytes > 0);
         let waiting = plan.replicas.keys().filter(|id| has_excess(id) && !is_running(*id));
-        waiting.map(|id| (id.clone(), "waits for its team's terminating replicas on this node".into())).collect()
+        waiting.map(|id| (id.clone(), "waiting for its team's terminating replicas on this node".into())).collect()
     }
 
     /// Returns the files of all programs, and the directories that they start in.
@@ -238,7 +238,7 @@ impl Runs {
     #[tracing::instrument(name = "kill_replica", skip_all, fields(replica = %id))]
     pub(super) fn kill(&mut self, id: &ReplicaId) {
         if let Some(run) = self.runs.get_mut(id) {
-            tracing::warn!(replica = %id, "killed, because it did not end in the time it was given");
+            tracing::warn!(replica = %id, "grace period expired; sending SIGKILL");
             run.kill();
         }
     }
@@ -333,7 +333,7 @@ async fn check_units(replica: &CheckedReplica) -> CheckResult {
 async fn check_ports(replica: &CheckedReplica) -> CheckResult {
     for (port, _) in replica.spec.tcp_ports() {
         if let CheckResult::Failed(reason) = run_check(&Health::new(Probe::Tcp { port: port.clone() }), replica).await {
-            return CheckResult::Failed(format!("port {port}: {reason}; does `publish` have its number?"));
+            return CheckResult::Failed(format!("port {port}: {reason}; is its number listed in `publish`?"));
         }
     }
     CheckResult::Passed

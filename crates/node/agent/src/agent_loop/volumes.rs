@@ -92,7 +92,7 @@ impl AgentLoop {
     pub(super) fn hold_replicas(&mut self) {
         let mut held = self.holds.reasons();
         for send in self.generation.plan().into_iter().flat_map(|plan| plan.sends.values()) {
-            held.insert(send.replica.clone(), format!("waits until its volumes are copied to {}", send.to));
+            held.insert(send.replica.clone(), format!("waiting for its volumes to be copied to {}", send.to));
         }
         for (id, key) in &self.volume_scans.oversized.stopped {
             held.insert(
@@ -129,8 +129,8 @@ impl AgentLoop {
     }
 
     fn volume_wait(&self, id: &ReplicaId, key: &Name, planned: Option<&PlannedVolume>) -> Option<String> {
-        let waits = |reason: &dyn std::fmt::Display| Some(format!("waits for its volume {key:?}: {reason}"));
-        let Some(planned) = planned else { return waits(&"the servers have assigned none") };
+        let waits = |reason: &dyn std::fmt::Display| Some(format!("waiting for its volume {key:?}: {reason}"));
+        let Some(planned) = planned else { return waits(&"not assigned yet") };
         let scan = match &self.volume_scans.last {
             Ok(scan) => scan,
             Err(error) => return waits(&format_args!("cannot read the node's volumes: {error}")),

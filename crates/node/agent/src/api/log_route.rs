@@ -54,14 +54,14 @@ pub(super) async fn logs(
         _ => {
             return error_response(
                 ErrorCode::Invalid,
-                "a replica is named like /v1/replicas/web/3/logs or /v1/replicas/shop.web/3/logs",
+                "invalid replica: expected a path like /v1/replicas/web/3/logs or /v1/replicas/shop.web/3/logs",
             );
         }
     };
     let query = match query {
         Ok(Query(query)) => query,
         Err(error) => {
-            let message = format!("{}; write ?tail=100&follow=true", error.body_text());
+            let message = format!("{}; expected a query like ?tail=100&follow=true", error.body_text());
             return error_response(ErrorCode::Invalid, message);
         }
     };
@@ -79,7 +79,7 @@ pub(super) async fn logs(
         since => archived_logs::of_replica(&dirs, &id, since.unwrap_or_default()),
     };
     if !is_here && paths.is_empty() {
-        return error_response(ErrorCode::NotFound, format!("there is no replica {id} on this node"));
+        return error_response(ErrorCode::NotFound, format!("replica {id} not found on this node"));
     }
     if is_here {
         paths.push(replica.log());

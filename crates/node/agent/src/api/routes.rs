@@ -28,11 +28,11 @@ pub(crate) fn router(dirs: DataDir, system: Option<SystemConfig>) -> Router {
         .fallback(async || {
             error_response(
                 ErrorCode::NotFound,
-                "an agent serves /healthz, /v1/replicas/SERVICE/INDEX/logs, /v1/volumes/ID and /v1/generations/NUMBER",
+                "not found: an agent serves /healthz, /v1/replicas/SERVICE/INDEX/logs, /v1/volumes/ID and /v1/generations/NUMBER",
             )
         })
         .method_not_allowed_fallback(async || {
-            error_response(ErrorCode::MethodNotAllowed, "only GET, and DELETE for volumes")
+            error_response(ErrorCode::MethodNotAllowed, "method not allowed: use GET, or DELETE for volumes")
         })
         .with_state(dirs)
 }
@@ -59,13 +59,13 @@ async fn try_handshake(
 async fn generation(source: Arc<(PathBuf, Option<SystemConfig>)>, number: String) -> Response {
     let (directory, system) = &*source;
     let Ok(number) = number.parse() else {
-        return error_response(ErrorCode::Invalid, "a generation is named like /v1/generations/41");
+        return error_response(ErrorCode::Invalid, "invalid generation: expected a path like /v1/generations/41");
     };
     let generation = match history::find(directory, number) {
         Ok(Some(generation)) => generation,
         Ok(None) => {
             let found: Vec<String> = history::numbers(directory).iter().map(ToString::to_string).collect();
-            let message = format!("this node has kept no generation {number}; those that it has: {}", found.join(", "));
+            let message = format!("generation {number} not found on this node; available: {}", found.join(", "));
             return error_response(ErrorCode::NotFound, message);
         }
         Err(error) => return error_response(ErrorCode::Internal, error.to_string()),

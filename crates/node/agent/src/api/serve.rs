@@ -70,7 +70,7 @@ async fn authenticate_server(State(servers): State<Arc<KnownServers>>, request: 
     let connection = request.extensions().get::<Arc<Connection>>();
     let certificate = match connection.and_then(|connection| connection.certificate.clone()) {
         Some(certificate) if servers.includes(&certificate).await => certificate,
-        _ => return error_response(ErrorCode::Forbidden, "an agent answers the servers of its cluster alone"),
+        _ => return error_response(ErrorCode::Forbidden, "permission denied: only the cluster's servers may call the agent API"),
     };
     let admits = move || servers.is_valid(&certificate);
     let response = next.run(request).await;
@@ -90,7 +90,7 @@ async fn authenticate_node(State(keyring): State<Keyring>, mut request: AxumRequ
             request.extensions_mut().insert(RequestingNode(Some(node)));
             next.run(request).await
         }
-        _ => error_response(ErrorCode::Forbidden, "this is for the nodes of the cluster"),
+        _ => error_response(ErrorCode::Forbidden, "permission denied: only the cluster's nodes may call this endpoint"),
     }
 }
 
@@ -103,7 +103,7 @@ async fn admit(State(token): State<LocalToken>, request: AxumRequest, next: Next
         && connection.slot.authenticate(Some(&connection.owner)).is_err()
     {
         // The connection still counts as unauthenticated, and is closed soon.
-        tracing::debug!("there are too many connections to keep another one");
+        tracing::debug!("connection limit reached; the connection will be closed");
     }
     next.run(request).await
 }
@@ -138,7 +138,7 @@ impl Host for ApiHost {
             Some(keyring) => {
                 let member = keyring.member(chain.as_ref()?)?.to_string();
                 if let Err(full) = slot.authenticate(Some(&member)) {
-                    tracing::warn!(member, slots = full.slots, "turned away: there are too many connections");
+                    tracing::warn!(member, slots = full.slots, "connection rejected: too many connections");
                     return None;
                 }
                 member

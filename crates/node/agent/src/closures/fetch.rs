@@ -58,7 +58,7 @@ impl ClosureFetcher {
         let mut failures = 0;
         let packages = self.packages.clone();
         if let Ok(Err(error)) = spawn_blocking(move || packages.delete_unfinished()).await {
-            tracing::warn!(%error, "the rest of old packages stays");
+            tracing::warn!(%error, "cannot delete leftovers of old packages");
         }
         loop {
             if self.missing.wait_for(|missing| !missing.is_empty()).await.is_err() {
@@ -104,7 +104,7 @@ return (result.map_err(|error| FetchError::Package(error.to_string())), Vec::new
             peer_problems = cache.peer_problems();
             came_from_peers = fetched.is_ok();
             if let Err(error) = fetched {
-                tracing::warn!(%path, "fetching from other nodes failed, so only caches are asked: {error}");
+                tracing::warn!(%path, "cannot fetch from peers, falling back to binary caches: {error}");
             }
         }
         let fetched = if came_from_peers { Ok(()) } else { self.realise(nix, path, self.sources.clone()).await };

@@ -55,8 +55,8 @@ impl Closures {
         let path = unit.run.paths_on(system).find(|path| !self.present.contains(*path))?;
         let name = if path.is_package() { format!("its package {}", path.short()) } else { path.to_string() };
         Some(match self.failures.get(path) {
-            Some(error) => format!("waits for {name}, which cannot be fetched: {error}"),
-            None => format!("waits for {name}, which is being fetched"),
+            Some(error) => format!("waiting for {name}, which cannot be fetched: {error}"),
+            None => format!("waiting for {name}, which is being fetched"),
         })
     }
 
@@ -67,7 +67,7 @@ impl Closures {
 
     /// Returns messages about other nodes that sent invalid data. These matter even if all closures are there.
     pub(crate) fn peer_problems(&self) -> impl Iterator<Item = String> {
-        self.peer_problems.iter().map(|problem| format!("another node was passed over: {problem}"))
+        self.peer_problems.iter().map(|problem| format!("skipped a peer: {problem}"))
     }
 
     /// Records the result of a fetch.
@@ -75,12 +75,12 @@ impl Closures {
         self.peer_problems = peer_problems;
         match result {
             Ok(()) => {
-                tracing::info!(%path, "is in the store");
+                tracing::info!(%path, "closure is in the store");
                 self.failures.remove(&path);
                 self.present.insert(path);
             }
             Err(error) => {
-                tracing::warn!(%path, "cannot be fetched: {error}");
+                tracing::warn!(%path, "cannot fetch the closure: {error}");
                 self.failures.insert(path, error);
             }
         }
@@ -109,7 +109,7 @@ impl Closures {
         for name in self.packages.names().into_iter().filter(|name| !is_needed(name)) {
             match self.packages.move_to_trash(&name) {
                 Ok(()) => released.packages = true,
-                Err(error) => tracing::warn!(name, %error, "a package that nothing needs stays"),
+                Err(error) => tracing::warn!(name, %error, "cannot delete an unused package"),
             }
             self.forget(&name);
         }

@@ -182,7 +182,7 @@ impl Replica {
     pub(super) fn fail_unknown_job(&mut self, incarnation: Incarnation) {
         if self.job == Some(JobProgress::Unknown) {
             self.incarnation = Some(incarnation);
-            self.last_exit = Some("nobody knows whether it has run: there is no record of it".into());
+            self.last_exit = Some("state unknown: no record shows whether the job ran".into());
             self.job = Some(JobProgress::Done(Exit { code: None, took: Millis::default() }));
         }
     }
@@ -252,8 +252,8 @@ impl Replica {
         {
             *due = None;
             let why = match self.policy.attempts {
-                Some(0) => "it is never restarted".to_owned(),
-                _ => format!("it has failed {} times in a row, and is not restarted any more", self.backoff.failures()),
+                Some(0) => "restarts are disabled".to_owned(),
+                _ => format!("restart limit reached after {} consecutive failures", self.backoff.failures()),
             };
             self.last_exit = Some(self.last_exit.take().map_or(why.clone(), |how| format!("{how}; {why}")));
         }

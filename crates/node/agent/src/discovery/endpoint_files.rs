@@ -54,7 +54,7 @@ impl EndpointFiles {
             if !files.contains_key(path)
                 && let Err(error) = record::delete(path)
             {
-                tracing::warn!(%service, %error, "the endpoints of a service that is not used stay");
+                tracing::warn!(%service, %error, "cannot delete an unused endpoints file");
             }
         }
         let before = std::mem::replace(&mut self.files, files);
@@ -87,7 +87,7 @@ impl EndpointFiles {
         let concerns_mesh = real.is_some() || self.mesh.contains_key(service);
         let found = real.map_or(found, |real| Ok(Some(real)));
         let found = found.unwrap_or_else(|error| {
-            tracing::warn!(%service, %error, "the saved endpoints are ignored; a server sends new ones");
+            tracing::warn!(%service, %error, "ignoring the cached endpoints; fetching them from a server");
             None
         });
         match found {
@@ -136,7 +136,7 @@ impl EndpointFiles {
         match created.and_then(|()| record::publish(path, &endpoints)) {
             Ok(()) => true,
             Err(error) => {
-                tracing::warn!(%service, %error, "its endpoints cannot be told");
+                tracing::warn!(%service, %error, "cannot write the endpoints file");
                 false
             }
         }

@@ -101,7 +101,7 @@ impl HostNames {
     fn record(&mut self, name: &str, found: io::Result<Vec<IpAddr>>) -> Option<Vec<IpAddr>> {
         let host = self.names.get_mut(name)?;
         let found = found.and_then(|addresses| match addresses.is_empty() {
-            true => Err(io::Error::other("it has no address")),
+            true => Err(io::Error::other("no addresses found")),
             false => Ok(addresses),
         });
         host.due = Some(Instant::now() + if found.is_ok() { Self::TTL } else { Self::RETRY_DELAY });
@@ -114,7 +114,7 @@ impl HostNames {
             }
             Err(error) => {
                 if !failed {
-                    tracing::warn!(name, %error, "the address of a node is a name that cannot be looked up");
+                    tracing::warn!(name, %error, "cannot resolve a node's host name");
                 }
                 None
             }

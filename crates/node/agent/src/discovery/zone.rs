@@ -60,7 +60,7 @@ impl Discovery {
     /// Begins with the endpoints that an earlier agent knew.
     pub(crate) fn open(dirs: &DataDir, timings: Timings) -> Self {
         let known = record::read::<KnownEndpoints>(&dirs.services()).unwrap_or_else(|error| {
-            tracing::warn!(%error, "the saved endpoints of services are ignored; a server sends new ones");
+            tracing::warn!(%error, "ignoring the cached service endpoints; fetching them from a server");
             None
         });
         let known = known.unwrap_or_default();
@@ -145,7 +145,7 @@ impl Discovery {
                     has_changes
                 }
                 Ok(Err(error)) => {
-                    tracing::debug!(%error, "cannot ask for the endpoints; the last known ones are used");
+                    tracing::debug!(%error, "cannot fetch endpoints; using the last known ones");
                     sleep(retry_delay(self.timings.retry, failures)).await;
                     failures = failures.saturating_add(1);
                     true
@@ -275,7 +275,7 @@ impl Discovery {
     fn write(&self) -> bool {
         let written = record::write(&self.dirs.services(), &self.known, Durability::ThisBoot);
         if let Err(error) = &written {
-            tracing::warn!(%error, "the next agent will not know the services before a server answers");
+            tracing::warn!(%error, "cannot cache the service endpoints; after a restart, DNS will need a reachable server");
         }
         written.is_ok()
     }

@@ -105,12 +105,12 @@ impl Exchange {
         let packages = dirs.packages();
         // Closures that an earlier agent was fetching are fetched from the beginning.
         if let Err(error) = remove_tree(&directory) {
-            tracing::warn!(%error, directory = %directory.display(), "the rest of fetched closures cannot be removed");
+            tracing::warn!(%error, directory = %directory.display(), "cannot delete partial closure downloads");
         }
         let parse = |key: &String| match key.parse() {
             Ok(key) => Some(key),
             Err(error) => {
-                tracing::warn!(key, "this key is ignored for closures from other nodes: {error}");
+                tracing::warn!(key, "ignoring this key for closures from peers: {error}");
                 None
             }
         };
@@ -148,7 +148,7 @@ impl Exchange {
         let cache = Cache { store, closures: Some(self), ..read_only_cache(info, None, limits) };
         match Server::over(listener, cache) {
             Ok(server) => server.run_until(security, std::future::pending()).await,
-            Err(error) => tracing::error!(%error, "other nodes get no closures from here"),
+            Err(error) => tracing::error!(%error, "cannot serve closures to peers"),
         }
     }
 
@@ -171,7 +171,7 @@ impl Exchange {
         match LocalCache::open(fetcher, &sources).await {
             Ok(cache) => Some(cache),
             Err(error) => {
-                tracing::warn!(%path, %error, "it cannot be got from other nodes");
+                tracing::warn!(%path, %error, "cannot fetch the closure from peers");
                 None
             }
         }
@@ -192,7 +192,7 @@ impl Exchange {
                     Ok(peers) if self.has_peers => return Some(peers),
                     Ok(peers) => return Some(ClosurePeers { peers: Vec::new(), ..peers }),
                     Err(error) => {
-                        tracing::debug!(%hash, %error, "no server says who has it");
+                        tracing::debug!(%hash, %error, "cannot look up peers for the closure");
                         if !error.is_transient() {
                             return None;
                         }
@@ -215,7 +215,7 @@ impl Exchange {
         let directory = match Directory::open(self.directory.join(hash.as_str()), Some(&dir)) {
             Ok(directory) => Arc::new(directory),
             Err(error) => {
-                tracing::warn!(%error, "closures cannot be got from other nodes");
+                tracing::warn!(%error, "cannot fetch closures from peers");
                 return None;
             }
         };
@@ -230,7 +230,7 @@ impl Exchange {
         let fetcher = Fetcher::with(options, directory, Some(peers), upstreams, self.trusted.clone());
         let packing = packages.then(|| self.repack_local(&fetcher, path).shared());
         let key = manifest.map(|manifest| pin(&fetcher, manifest)).transpose();
-        let key = key.inspect_err(|error| tracing::warn!(%path, %error, "its manifest cannot be used")).ok()?;
+        let key = key.inspect_err(|error| tracing::warn!(%path, %error, "cannot use the closure's manifest")).ok()?;
         let download = Download { key, fetcher, packing, since: Instant::now() };
         self.downloads().insert(hash, download.clone());
         Some(download)
@@ -250,7 +250,7 @@ impl Exchange {
     fn clear(&self, hash: PathHash) {
         // A file that is being sent is open, so the other node still gets all of it.
         if let Err(error) = remove_tree(&self.directory.join(hash.as_str())) {
-            tracing::warn!(%hash, %error, "the fetched parts of a closure stay until the next start");
+            tracing::warn!(%hash, %error, "cannot delete a closure download; will retry when the agent restarts");
         }
     }
 

@@ -69,8 +69,8 @@ impl Exchange {
             match packed.await {
                 Ok(Ok(())) => {}
                 // The other node gets it from somewhere else.
-                Ok(Err(error)) => tracing::warn!(%path, %error, "a package cannot be passed on"),
-                Err(error) => tracing::debug!(%error, "packing was ended"),
+                Ok(Err(error)) => tracing::warn!(%path, %error, "cannot pack a package for a peer"),
+                Err(error) => tracing::debug!(%error, "packing was aborted"),
             }
         })
     }

@@ -43,7 +43,7 @@ impl PeerSecurity {
                 Http::local(separate_connections(), &token.of_node(peer.node.as_str()))
             }
             _ => {
-                tracing::warn!(node = %peer.node, url = peer.url, "ignored: its URL does not fit the security of this cluster");
+                tracing::warn!(node = %peer.node, url = peer.url, "ignoring a peer: its URL scheme does not match the cluster's TLS mode");
                 return None;
             }
         };
@@ -77,7 +77,7 @@ impl PeerSecurity {
             Ok(config) => Some(Http::new(options, Some(config))),
             Err(error) => {
                 let authorities = self.authorities.display();
-                tracing::warn!(url, %authorities, error, "not asked: the authorities for this cache cannot be read");
+                tracing::warn!(url, %authorities, error, "skipping a binary cache: cannot read its CA certificates");
                 None
             }
         }

@@ -65,7 +65,7 @@ pub(crate) fn draft(
             FileContent::Secret { secret } => {
                 let value = data.secrets.get(secret);
                 value
-                    .ok_or_else(|| StartError::retryable(format!("the secret {secret} is not there")))?
+                    .ok_or_else(|| StartError::retryable(format!("secret {secret} not found")))?
                     .reveal()
                     .to_vec()
             }

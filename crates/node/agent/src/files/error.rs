@@ -8,13 +8,13 @@ use icefield_spec::{Bytes, Name};
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FileError {
     /// A template cannot be rendered. `file` is the declared path of its file.
-    #[error("the file {file} cannot be made: {source}")]
+    #[error("cannot render the file {file}: {source}")]
     Template { file: String, source: TemplateError },
-    #[error("the secret {0} is no text, so it can stand in no template; give it a file of its own")]
+    #[error("cannot use the secret {0} in a template: it is not UTF-8 text; put it in a file of its own")]
     NoText(Name),
-    #[error("its files could not be made; the agent's log says more")]
+    #[error("cannot render the replica's files; see the agent's log")]
     Aborted,
-    #[error("its files are kept in memory because of their secrets, and exceed {limit}, a sixteenth of its memory")]
+    #[error("the replica's files contain secrets, so they are kept in memory, and exceed {limit}, a sixteenth of its memory")]
     TooLarge { limit: Bytes },
     #[error("cannot write {}: {source}", path.display())]
     Write { path: PathBuf, source: io::Error },

@@ -30,6 +30,6 @@ pub(crate) fn send_reload_signal(id: &ReplicaId, process: &Process, signal: Relo
         ReloadSignal::Usr2 => Signal::USR2,
         ReloadSignal::Winch => Signal::WINCH,
     };
-    tracing::info!(replica = %id, "told of its new file by {signal:?}");
+    tracing::info!(replica = %id, "sent the reload signal {signal:?}");
     signal_process(process, number);
 }

@@ -35,7 +35,7 @@ impl CrashGuard {
     pub(super) fn begin(&mut self, number: GenerationNumber, stable: Moment) {
         self.due = Some((stable, GuardEvent::Stable));
         if let Err(error) = record::write(&self.path, &number, Durability::ThisBoot) {
-            tracing::warn!(%error, "the next agent will not know if this one crashes on its generation");
+            tracing::warn!(%error, "cannot write the crash marker; a crash on this generation will go undetected");
         }
     }
 
@@ -66,7 +66,7 @@ impl CrashGuard {
     pub(super) fn clear(&mut self) {
         self.due = None;
         if let Err(error) = record::delete(&self.path) {
-            tracing::warn!(%error, "the next agent will ask for a newer generation first");
+            tracing::warn!(%error, "cannot delete the crash marker; after a restart, the agent will wait for a newer generation");
         }
     }
 }

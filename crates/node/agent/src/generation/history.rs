@@ -36,7 +36,7 @@ impl GenerationHistory {
             self.closures.pop_first();
         }
         if let Err(error) = self.write(generation) {
-            tracing::warn!(generation = %generation.number, "it cannot be compared with others later: {error}");
+            tracing::warn!(generation = %generation.number, "cannot save the generation to the history: {error}");
         }
     }
 

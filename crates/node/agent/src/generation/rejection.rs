@@ -3,7 +3,7 @@ use icefield_spec::Name;
 
 /// The refusal of a generation that a server offered.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("generation {number} is refused: {reason}")]
+#[error("generation {number} rejected: {reason}")]
 pub(crate) struct GenerationRejection {
     pub(super) number: GenerationNumber,
     #[source]
@@ -13,18 +13,18 @@ pub(crate) struct GenerationRejection {
 /// The reason for which a generation must not be applied.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RejectionReason {
-    #[error("its schema is {0}, and this agent knows {NODE_CONFIG_SCHEMA}")]
+    #[error("it has schema {0}, but this agent supports {NODE_CONFIG_SCHEMA}")]
     UnknownSchema(u32),
-    #[error("it is for the node {offered}, and this is {own}")]
+    #[error("it is for node {offered}, but this is {own}")]
     OtherNode { offered: Name, own: Name },
-    #[error("its hash is not that of its plan")]
+    #[error("its hash does not match its node config")]
     WrongHash,
-    #[error("it does not say what {0} is to run")]
+    #[error("it has no unit for {0}")]
     NoUnit(ReplicaId),
-    #[error("it is of the cluster {offered}, and this node is of {own}; to move it, give it an empty data directory")]
+    #[error("it is for cluster {offered}, but this node belongs to {own}; to move the node, give it an empty data directory")]
     OtherCluster { offered: Name, own: Name },
-    #[error("this node has already taken up generation {0}")]
+    #[error("this node has already applied generation {0}")]
     Outdated(GenerationNumber),
-    #[error("this node has another one of that number")]
+    #[error("this node has a different generation with that number")]
     SameNumber,
 }

@@ -27,7 +27,7 @@ impl GenerationSelector {
     pub(crate) fn open(dirs: &DataDir, node: Name, timings: Timings) -> Self {
         let (store, problem) = GenerationStore::open(dirs.generation(), node);
         if let Some(problem) = &problem {
-            tracing::warn!("{problem}; a server is asked for the generation");
+            tracing::warn!("{problem}; fetching the generation from a server");
         }
         let (crash_guard, crashed_on) = CrashGuard::open(dirs.crash_guard());
         Self { store, past: GenerationHistory::open(dirs.generations()), crash_guard, crashed_on, problem, timings }
@@ -63,7 +63,7 @@ impl GenerationSelector {
     pub(crate) fn accept_saved(&mut self, now: Moment) -> bool {
         let Some(number) = self.crashed_on.filter(|number| *number == self.number()) else { return true };
         let problem = format!(
-            "the agent before this one ended soon after it had taken up generation {number}; a server is asked for a newer one first"
+            "the agent crashed soon after applying generation {number}; checking the servers for a newer one first"
         );
         tracing::warn!("{problem}");
         self.problem = Some(problem);
@@ -78,10 +78,10 @@ impl GenerationSelector {
             Ok(Offer::Accepted) => (true, None),
             Ok(Offer::Known) => (false, None),
             Ok(Offer::Rejected(refusal)) => (false, Some(refusal.to_string())),
-            Err(error) => (false, Some(format!("a new generation is not taken up: {error}"))),
+            Err(error) => (false, Some(format!("cannot apply a new generation: {error}"))),
         };
         if accepted {
-            tracing::info!(generation = %self.number(), "taken up");
+            tracing::info!(generation = %self.number(), "applying generation");
             if let Some(newest) = self.store.newest() {
                 self.past.save(newest);
             }
@@ -99,7 +99,7 @@ impl GenerationSelector {
         if !self.store.is_quarantined() {
             return false;
         }
-        tracing::warn!(generation = %self.number(), "taken up once more: {reason}");
+        tracing::warn!(generation = %self.number(), "reapplying generation: {reason}");
         self.store.lift_quarantine();
         self.problem = None;
         true
@@ -119,7 +119,7 @@ impl GenerationSelector {
                 self.crash_guard.clear();
                 false
             }
-            Some(GuardEvent::ServerTimeout) => self.accept_quarantined("no server has told of a newer one"),
+            Some(GuardEvent::ServerTimeout) => self.accept_quarantined("no server has reported a newer one"),
             None => false,
         }
     }

@@ -48,7 +48,7 @@ impl GenerationStore {
     pub(super) fn open(path: PathBuf, node: Name) -> (Self, Option<String>) {
         let (newest, problem) = match record::read::<Generation>(&path) {
             Ok(Some(read)) if read.hash != read.config.hash() => {
-                (None, Some(format!("{} was changed by someone else", path.display())))
+                (None, Some(format!("{} was modified outside of Icefield", path.display())))
             }
             Ok(newest) => (newest, None),
             Err(error) => (None, Some(error.to_string())),

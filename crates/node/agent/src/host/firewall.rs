@@ -144,10 +144,10 @@ impl FirewallState {
                     || applied.public.contains(*port) != desired.public.contains(*port)
             })?;
             if self.occupied.contains(&missing) {
-                return Some(format!("port {missing} is in use by another program of this machine"));
+                return Some(format!("port {missing} is in use by another process on this machine"));
             }
         }
-        Some(self.error().unwrap_or_else(|| "waits for the firewall".into()))
+        Some(self.error().unwrap_or_else(|| "waiting for the firewall".into()))
     }
 }
 
@@ -334,7 +334,7 @@ mod tests {
         );
         state.applied = Some(NodePorts::default());
         assert_eq!(state.missing_reason(&desired, [].into_iter()), None);
-        assert_eq!(state.missing_reason(&desired, [5432].into_iter()).unwrap(), "waits for the firewall");
+        assert_eq!(state.missing_reason(&desired, [5432].into_iter()).unwrap(), "waiting for the firewall");
         state.applied = Some(desired.clone());
         assert_eq!(state.missing_reason(&desired, [5432].into_iter()), None);
     }

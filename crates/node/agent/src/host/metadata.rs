@@ -25,7 +25,7 @@ pub(crate) async fn block_metadata_service(drivers: Arc<Drivers>, is_blocked: bo
         if let Ok(Err(error)) = written
             && !std::mem::replace(&mut has_failed, true)
         {
-            tracing::warn!(%error, "services can reach the cloud's metadata service");
+            tracing::warn!(%error, "cannot block the cloud metadata service; services can reach it");
         }
         tokio::time::sleep(REFRESH_INTERVAL).await;
     }

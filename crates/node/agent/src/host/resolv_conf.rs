@@ -23,7 +23,7 @@ pub(crate) async fn keep_registered(path: PathBuf, own: SocketAddr, events: mpsc
         let file = path.clone();
         let Ok(registered) = spawn_blocking(move || register(&file, own)).await else { return };
         let problem = registered.err().map(|error| {
-            format!("plain programs cannot resolve service names: cannot add {own} to {}: {error}", path.display())
+            format!("host processes cannot resolve service names: cannot add {own} to {}: {error}", path.display())
         });
         if problem != reported {
             reported = problem;

@@ -46,7 +46,7 @@ impl Checkpoint {
                 progress
             }
             Err(error) => {
-                tracing::warn!(sink = %name, %error, "the whole log is sent again");
+                tracing::warn!(sink = %name, %error, "cannot read the checkpoint; resending the whole log");
                 begin(Timestamp::EPOCH)
             }
         }
@@ -58,7 +58,7 @@ impl Checkpoint {
             record::write(&path(dirs, sink), self, Durability::ThisBoot).map_err(|error| error.to_string())
         });
         if let Err(error) = written {
-            tracing::warn!(%sink, %error, "the next agent will send some output again");
+            tracing::warn!(%sink, %error, "cannot save the checkpoint; some lines will be resent after a restart");
         }
     }
 
@@ -100,7 +100,7 @@ impl Position {
 /// Deletes the progress of a log sink.
 pub(super) fn delete(dirs: &DataDir, sink: &ServiceName) {
     if let Err(error) = record::delete(&path(dirs, sink)) {
-        tracing::warn!(%sink, %error, "its progress stays on disk");
+        tracing::warn!(%sink, %error, "cannot delete the checkpoint");
     }
 }
 

@@ -81,7 +81,7 @@ impl Worker {
                 }
                 Err(Failure { reason, pause }) => {
                     failures += 1;
-                    tracing::debug!(sink = %self.name, "not sent: {reason}");
+                    tracing::debug!(sink = %self.name, "cannot send logs: {reason}");
                     if failures >= Self::REPORT_THRESHOLD {
                         status.set_failure(Some(reason));
                     }

@@ -38,12 +38,12 @@ pub(crate) struct AddressBook {
 impl AddressBook {
     /// Reads the book; `None` if the node has had no mesh.
     pub(crate) fn read(path: &Path) -> Option<Self> {
-        record::read(path).inspect_err(|error| tracing::warn!(%error, "the mesh gets new addresses")).ok()?
+        record::read(path).inspect_err(|error| tracing::warn!(%error, "cannot read the mesh addresses; allocating new ones")).ok()?
     }
 
     pub(crate) fn write(&self, path: &Path) {
         if let Err(error) = record::write(path, self, Durability::ThisBoot) {
-            tracing::warn!(%error, "the next agent will give the mesh other addresses");
+            tracing::warn!(%error, "cannot save the mesh addresses; they will change when the agent restarts");
         }
     }
 

@@ -202,7 +202,7 @@ impl MeshCertManager {
             if progress.credentials.get(service).is_some_and(is_fresh) {
                 continue;
             }
-            match timeout(REQUEST_TIMEOUT, self.issue(service)).await.unwrap_or_else(|_| Err("no server answers".into())) {
+            match timeout(REQUEST_TIMEOUT, self.issue(service)).await.unwrap_or_else(|_| Err("no server is reachable".into())) {
                 Ok((pem, authorities)) => {
                     let credential = (pem, trust);
                     // A node whose clock is far ahead would ask again at once, for ever.
@@ -215,7 +215,7 @@ impl MeshCertManager {
                     progress.credentials.insert(service.clone(), credential);
                 }
                 Err(error) => {
-                    let reason = format!("{service} gets no certificate for the mesh: {error}");
+                    let reason = format!("cannot get a mesh certificate for {service}: {error}");
                     progress.refused = Some((reason, Instant::now() + Duration::from_secs(1)));
                     break;
                 }

@@ -48,7 +48,7 @@ impl Firewall {
     pub(crate) fn remove(&self) {
         let _ = self.run(&deletion("bridge"));
         if let Err(error) = self.run(&deletion("inet")) {
-            tracing::warn!(%error, "the firewall keeps the rules of the mesh");
+            tracing::warn!(%error, "cannot remove the mesh's firewall rules");
         }
     }
 

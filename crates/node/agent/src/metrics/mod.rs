@@ -73,7 +73,7 @@ async fn own_metrics(
 ) -> Response {
     let replica = ServiceName::from_file_name(&service).ok().map(|service| ReplicaId::new(service, index));
     let Some((spec, _)) = replica.and_then(|replica| running(&meter.dirs.replica(&replica))) else {
-        return error_response(ErrorCode::NotFound, "the replica does not run");
+        return error_response(ErrorCode::NotFound, "the replica is not running");
     };
     let mut text = Vec::new();
     match scrape::scrape(&spec, &endpoint, |piece| text.extend_from_slice(piece), |_| {}).await {

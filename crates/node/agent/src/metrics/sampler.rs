@@ -115,7 +115,7 @@ pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
                 pause = spec.next.duration().clamp(Duration::from_millis(200), Duration::from_secs(600));
             }
             Err(error) => {
-                tracing::debug!(%error, "a sample has not arrived");
+                tracing::debug!(%error, "cannot send a metrics sample");
                 pause = icefield_client::jitter(servers.scale_interval(RETRY_DELAY));
             }
         }

@@ -24,15 +24,15 @@ const CHUNK_SIZE: usize = 16 << 10;
 /// The reason why a replica's metrics were not read.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ScrapeError {
-    #[error("its metrics do not come: {0}")]
+    #[error("metrics scrape failed: {0}")]
     NoResponse(String),
-    #[error("the request for its metrics has the status {0}")]
+    #[error("metrics scrape returned status {0}")]
     Status(StatusCode),
-    #[error("its metrics are not complete after {} s", SCRAPE_TIMEOUT.as_secs())]
+    #[error("metrics scrape timed out after {} s", SCRAPE_TIMEOUT.as_secs())]
     TimedOut,
-    #[error("its metrics have more than {} MiB", TextReader::MAX_REPLICA_BYTES >> 20)]
+    #[error("metrics response exceeds {} MiB", TextReader::MAX_REPLICA_BYTES >> 20)]
     TooLarge,
-    #[error("its metrics cannot be read: {0}")]
+    #[error("cannot parse metrics: {0}")]
     Text(#[from] TextError),
 }
 

@@ -10,7 +10,7 @@ use super::target::Target;
 /// The reason for which a health check failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CheckFailure {
-    #[error("no answer within {0}")]
+    #[error("timed out after {0}")]
     Timeout(Millis),
     #[error("the replica has no port {0}")]
     NoPort(Name),
@@ -19,17 +19,17 @@ pub(crate) enum CheckFailure {
     #[error("TLS: {0}")]
     Tls(String),
     /// The check cannot be sent as declared.
-    #[error("the check is not valid: {0}")]
+    #[error("invalid health check: {0}")]
     Invalid(String),
     #[error("{request}: {source}")]
     Disconnected { request: String, source: hyper::Error },
-    #[error("{0}: the answer is not HTTP")]
+    #[error("{0}: the response is not HTTP")]
     NotHttp(String),
     #[error("{0}: more than {max} redirects", max = HttpCheck::MAX_REDIRECTS)]
     Redirects(String),
-    #[error("{request} answered {status}")]
+    #[error("{request} returned {status}")]
     Status { request: String, status: u16 },
-    #[error("{request} answered {status} without {text:?}")]
+    #[error("{request} returned {status} without {text:?}")]
     Content { request: String, status: u16, text: String },
     #[error("gRPC: {0}")]
     Grpc(String),
@@ -41,9 +41,9 @@ pub(crate) enum CheckFailure {
     ExecutableNotFound(#[from] ExecutableNotFound),
     #[error("{program}: {source}")]
     Spawn { program: String, source: io::Error },
-    #[error("{program} took longer than {} ms", limit.as_millis())]
+    #[error("{program} timed out after {} ms", limit.as_millis())]
     TimedOut { program: String, limit: Duration },
     /// The command ended with an error. `output` is the last line of its standard error.
-    #[error("{program} ended with {status}{}{output}", if output.is_empty() { "" } else { ": " })]
+    #[error("{program} failed with {status}{}{output}", if output.is_empty() { "" } else { ": " })]
     Failed { program: String, status: ExitStatus, output: String },
 }

@@ -40,7 +40,7 @@ async fn exchange<S>(stream: S, host: &str, scheme: &str, service: &str) -> Resu
 where
     S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
 {
-    let failed = |error: hyper::Error| CheckFailure::Grpc(format!("the answer is not gRPC: {error}"));
+    let failed = |error: hyper::Error| CheckFailure::Grpc(format!("the response is not gRPC: {error}"));
     let request = Request::builder()
         .method(Method::POST)
         .uri(format!("{scheme}://{host}/grpc.health.v1.Health/Check"))
@@ -63,12 +63,12 @@ where
         biased;
         answer = answer => answer.map_err(failed)?,
         ended = connection => {
-            let why = ended.err().map_or_else(|| "the connection has ended".into(), |error| error.to_string());
-            return Err(CheckFailure::Grpc(format!("the answer is not gRPC: {why}")));
+            let why = ended.err().map_or_else(|| "connection closed".into(), |error| error.to_string());
+            return Err(CheckFailure::Grpc(format!("the response is not gRPC: {why}")));
         }
     };
     if status != 200 {
-        return Err(CheckFailure::Grpc(format!("the server answered with the HTTP status {status}")));
+        return Err(CheckFailure::Grpc(format!("the server returned HTTP status {status}")));
     }
     evaluate(service, trailers.as_ref().unwrap_or(&headers), &bytes)
 }
@@ -82,10 +82,10 @@ fn evaluate(service: &str, trailers: &HeaderMap, answer: &[u8]) -> Result<(), Ch
             Some(0) => "the serving status is unknown".to_owned(),
             Some(2) => "not serving".to_owned(),
             Some(3) => format!("the server does not know the service {service:?}"),
-            _ => "the answer is not one of grpc.health.v1".to_owned(),
+            _ => "invalid grpc.health.v1 response".to_owned(),
         },
         "5" => format!("the server does not know the service {service:?}"),
-        "12" => "the server does not have the service grpc.health.v1.Health".to_owned(),
+        "12" => "the server does not implement grpc.health.v1.Health".to_owned(),
         _ => {
             let message = trailers.get("grpc-message").and_then(|message| message.to_str().ok()).unwrap_or_default();
             format!("status {code} {message}").trim_end().to_owned()

@@ -50,7 +50,8 @@ pub(crate) async fn run_check(health: &Health, replica: &CheckedReplica) -> Chec
         Ok(()) => CheckResult::Passed,
         // A forwarder accepts each connection, and closes it if nothing listens behind it.
         Err(CheckFailure::Connect { .. } | CheckFailure::Disconnected { .. }) if is_forwarded => CheckResult::Failed(
-            "its port does not answer; inside, it must listen on 0.0.0.0, and on the port's own number or that of publish".into(),
+            "nothing is listening on the port; inside the sandbox, it must listen on 0.0.0.0, on the port's own number or the one \
+             in publish".into(),
         ),
         Err(failure) => CheckResult::Failed(failure.to_string()),
     }

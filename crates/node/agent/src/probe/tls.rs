@@ -35,7 +35,7 @@ pub(super) async fn secure(
     };
     config.alpn_protocols = vec![protocol.into()];
     let name = ServerName::try_from(without_port(host).to_owned())
-        .map_err(|_| CheckFailure::Tls(format!("{host:?} is not the name of a host")))?;
+        .map_err(|_| CheckFailure::Tls(format!("invalid host name {host:?}")))?;
     let connected = TlsConnector::from(Arc::new(config)).connect(name, stream).await;
     connected.map_err(|error| CheckFailure::Tls(error.to_string()))
 }
@@ -43,7 +43,7 @@ pub(super) async fn secure(
 /// Returns the configuration that trusts the CAs in a file. It is made again when the file has changed.
 pub(crate) fn verified(authorities: &Path) -> Result<Arc<ClientConfig>, CheckFailure> {
     let failed =
-        |error: String| CheckFailure::Tls(format!("no authority is known ({}: {error})", authorities.display()));
+        |error: String| CheckFailure::Tls(format!("cannot load CA certificates from {}: {error}", authorities.display()));
     let changed =
         std::fs::metadata(authorities).and_then(|file| file.modified()).map_err(|error| failed(error.to_string()))?;
     let mut kept = VERIFIED.lock();

@@ -51,7 +51,7 @@ pub(crate) async fn adopt(id: &ReplicaId, dirs: &ReplicaDir) -> Adopted {
             return adopted;
         }
         if started.elapsed() > RECORD_TIMEOUT || spec.is_none() {
-            tracing::warn!(replica = %id, "it runs, but the records of it are of no use: it is ended");
+            tracing::warn!(replica = %id, "killing a running replica whose state files are unusable");
             end(id, dirs, shim).await;
             break;
         }
@@ -106,12 +106,12 @@ async fn ended(id: &ReplicaId, dirs: &ReplicaDir, spec: Option<LaunchSpec>) -> A
         (Some(spec), Some(record)) if record.run == spec.run => {
             let (outcome, exit) = outcome(dirs, spec, &record.process);
             kill_orphans(spec, &record.process).await;
-            let how = format!("{outcome}, while no agent was there");
+            let how = format!("{outcome}, while the agent was down");
             ended_as(spec, how, exit)
         }
         // Nobody knows any more if it ever had a process. A job must not run again because of that.
         (Some(spec), _) if spec.once => {
-            let how = "nothing is known of its end, which no agent has seen".to_owned();
+            let how = "exit status unknown: it exited while the agent was down".to_owned();
             ended_as(spec, how, Exit { code: None, took: Millis::default() })
         }
         _ => InitialState::NoRecord,
@@ -137,14 +137,14 @@ async fn end(id: &ReplicaId, dirs: &ReplicaDir, shim: u32) {
 
 fn supervisor(id: &ReplicaId, dirs: &ReplicaDir) -> Option<u32> {
     lock_holder(&dirs.lock()).unwrap_or_else(|error| {
-        tracing::warn!(replica = %id, %error, "cannot tell whether it runs");
+        tracing::warn!(replica = %id, %error, "cannot determine whether the replica is running");
         None
     })
 }
 
 fn read<T: serde::de::DeserializeOwned>(id: &ReplicaId, path: &std::path::Path) -> Option<T> {
     record::read(path).unwrap_or_else(|error| {
-        tracing::warn!(replica = %id, %error, "this record is ignored");
+        tracing::warn!(replica = %id, %error, "ignoring an unreadable state file");
         None
     })
 }

@@ -83,7 +83,7 @@ impl ArchivedLogs {
             Ok(())
         });
         if let Err(error) = moved {
-            tracing::warn!(replica = %id, %error, "its output is not kept");
+            tracing::warn!(replica = %id, %error, "cannot archive the replica's log");
         }
         self.clean(now, at);
     }
@@ -108,7 +108,7 @@ impl ArchivedLogs {
             let is_kept =
                 now - log.ended <= self.limits.keep_for && shorten(&log.directory, &mut left).unwrap_or(false);
             if !is_kept && let Err(error) = remove_tree(&log.directory) {
-                tracing::warn!(%error, "the old log {} stays", log.directory.display());
+                tracing::warn!(%error, "cannot delete the archived log {}", log.directory.display());
             }
             is_kept
         });

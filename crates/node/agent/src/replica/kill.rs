@@ -67,7 +67,7 @@ pub(super) struct KilledReplica {
 impl KilledReplica {
     pub(super) fn open(id: ReplicaId, dirs: ReplicaDir) -> Self {
         let spec = record::read(&dirs.run()).unwrap_or_else(|error| {
-            tracing::warn!(replica = %id, %error, "this record is ignored");
+            tracing::warn!(replica = %id, %error, "ignoring an unreadable state file");
             None
         });
         Self { id, dirs, spec }
@@ -92,7 +92,7 @@ impl KilledReplica {
         };
         let end = ExitRecord { run: spec.run, outcome: Outcome::TookPort { port, owner }, at: unix_time() };
         if let Err(error) = record::write(&self.dirs.exit(), &end, Durability::ThisBoot) {
-            tracing::warn!(replica = %self.id, %error, "the reason for its end is not on record");
+            tracing::warn!(replica = %self.id, %error, "cannot record the exit reason");
         }
         // The supervisor must not live to record another end.
         self.kill_supervisor();
@@ -129,7 +129,7 @@ impl KilledReplica {
         }
         Groups::remove(groups);
         if let Err(error) = record::delete(&self.dirs.run()) {
-            tracing::warn!(replica = %self.id, %error, "its last run stays on record");
+            tracing::warn!(replica = %self.id, %error, "cannot delete the launch spec of the last run");
         }
         Some(lock)
     }

@@ -205,7 +205,7 @@ impl Launcher {
         let memory = Bytes::new(unit.memory.get().saturating_add(sandbox.map_or(0, |sandbox| sandbox.overhead.get())));
         let groups = self.groups.create(&id.file_name(), unit.cpu, memory);
         groups.unwrap_or_else(|error| {
-            tracing::warn!(replica = %id, %error, "its limits are not enforced");
+            tracing::warn!(replica = %id, %error, "cannot create cgroups; resource limits are not enforced");
             Vec::new()
         })
     }
@@ -225,7 +225,7 @@ impl Launcher {
             // systemd lets the program write there directly, and programs may open /dev/stderr again, so the user needs access.
             access
                 .ensure_writable(&dirs.log())
-                .map_err(|error| StartError::retryable(format!("its log cannot be kept: {error}")))?;
+                .map_err(|error| StartError::retryable(format!("cannot create the log file: {error}")))?;
             record_time(&dirs.log(), unix_time());
         }
         if spec.secret.is_some() || files::contain_secrets(unit) {
@@ -234,7 +234,7 @@ impl Launcher {
         self.replace_files(id, files, access).map_err(StartError::retryable)?;
         let (Some(secret), Some(values)) = (&spec.secret, secrets) else { return Ok(()) };
         let directory = DirBuilder::new().recursive(true).mode(0o700).create(self.dirs.private_of(id));
-        directory.map_err(|error| StartError::retryable(format!("its secret variables cannot be kept: {error}")))?;
+        directory.map_err(|error| StartError::retryable(format!("cannot store the secret variables: {error}")))?;
         match spec.units.as_ref().and_then(|units| units.secrets.as_ref()) {
             Some(file) => {
                 // Under systemd, a process of root starts first and then becomes the service's user, so the variables are held back
@@ -270,7 +270,7 @@ impl Launcher {
         }
         if matches!(unit.run, Run::Gateway {}) {
             let gateway = plan.gateways.get_key_value(&id.service);
-            let gateway = gateway.ok_or_else(|| StartError::retryable("its routes are no longer declared"))?;
+            let gateway = gateway.ok_or_else(|| StartError::retryable("the gateway's routes are no longer in the node config"))?;
             let values = secrets.values_for_gateway(gateway.1).map_err(StartError::retryable)?;
             drafts.add(files::proxy_config(gateway, &values, plan.zone.clone(), &self.drivers.host, &paths.files)?);
         }
@@ -304,7 +304,7 @@ impl Launcher {
         }
         for directory in directories {
             if let Err(error) = remove_tree(directory) {
-                tracing::warn!(replica = %id, %error, "its directory {} stays", directory.display());
+                tracing::warn!(replica = %id, %error, "cannot delete the replica directory {}", directory.display());
             }
         }
     }
@@ -324,7 +324,7 @@ fn claimed_address<'a>(plan: &'a NodeConfig, id: &ReplicaId) -> &'a str {
 /// Returns the settings and the unit of a replica of `plan`.
 fn planned<'a>(plan: &'a NodeConfig, id: &ReplicaId) -> Result<(&'a PlannedReplica, &'a Unit), StartError> {
     let planned = plan.replicas.get(id).zip(plan.unit(id));
-    let (replica, unit) = planned.ok_or_else(|| StartError::permanent("the plan has no unit for it"))?;
+    let (replica, unit) = planned.ok_or_else(|| StartError::permanent("the node config has no unit for the replica"))?;
     Ok((replica, &unit.unit))
 }
 
@@ -333,7 +333,7 @@ fn write_spec(dirs: &ReplicaDir, spec: &LaunchSpec) -> Result<(), StartError> {
     let work = dirs.work();
     // Records contain environments, and those may contain secrets.
     let created = DirBuilder::new().recursive(true).mode(0o700).create(&work);
-    created.map_err(|error| StartError::retryable(format!("cannot make {}: {error}", work.display())))?;
+    created.map_err(|error| StartError::retryable(format!("cannot create {}: {error}", work.display())))?;
     for record in [
         dirs.process(),
         dirs.stop(),
@@ -351,7 +351,7 @@ fn write_spec(dirs: &ReplicaDir, spec: &LaunchSpec) -> Result<(), StartError> {
     record::write(&dirs.run(), spec, durability).map_err(StartError::retryable)?;
     match spec.fence {
         Some(until) => extend_deadline(&dirs.fence(), until)
-            .map_err(|error| StartError::retryable(format!("cannot fence it: {error}"))),
+            .map_err(|error| StartError::retryable(format!("cannot write the fencing deadline: {error}"))),
         None => Ok(()),
     }
 }

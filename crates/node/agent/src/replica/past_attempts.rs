@@ -20,7 +20,7 @@ pub(super) fn keep_output(dirs: &DataDir, id: &ReplicaId) {
 
 fn delete(directory: &std::path::Path, id: &ReplicaId) {
     if let Err(error) = remove_tree(directory) {
-        tracing::warn!(replica = %id, %error, "its directory {} stays", directory.display());
+        tracing::warn!(replica = %id, %error, "cannot delete the replica directory {}", directory.display());
     }
 }
 

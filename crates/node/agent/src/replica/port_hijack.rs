@@ -28,7 +28,7 @@ pub(crate) async fn free_address(dirs: &DataDir, address: SocketAddr, kind: Sock
     let started = Instant::now();
     while address.port() != 0 && try_bind(address, kind) == Err(Errno::ADDRINUSE) && started.elapsed() < RELEASE_TIMEOUT {
         let Some(thief) = PortHolder::find(dirs, address.port(), kind).and_then(|user| user.replica) else { return };
-        tracing::warn!(replica = %thief.id, %address, "killed, because it had taken an address of this agent");
+        tracing::warn!(replica = %thief.id, %address, "killed a replica that had bound one of the agent's addresses");
         thief.kill_for_port(address.port(), "the agent".into());
         sleep(POLL_INTERVAL).await;
     }
@@ -42,7 +42,7 @@ pub(super) fn reclaim(dirs: &DataDir, id: &ReplicaId, port: u16, kind: SocketTyp
     let last_run = record::read::<LaunchSpec>(&dirs.replica(id).run()).ok().flatten();
     match &user.replica {
         Some(thief) if last_run.as_ref().is_some_and(has_port) && !thief.spec.as_ref().is_some_and(has_port) => {
-            tracing::warn!(replica = %thief.id, port, owner = %id, "killed, because it had taken a port of another replica");
+            tracing::warn!(replica = %thief.id, port, owner = %id, "killed a replica that had bound another replica's port");
             thief.kill_for_port(port, id.to_string());
             format!("port {port} was taken by {user}, which was killed")
         }

@@ -74,7 +74,7 @@ impl PortUser {
 
 impl fmt::Display for PortUser {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} (process {})", self.name, self.pid)
+        write!(f, "{} (PID {})", self.name, self.pid)
     }
 }
 

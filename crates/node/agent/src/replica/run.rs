@@ -77,7 +77,7 @@ impl Run {
         let request = StopRequest { run: self.spec.run, kill_at: Uptime::now() + self.spec.stop_grace };
         if let Err(error) = record::write(&self.dirs.stop(), &request, Durability::ThisBoot) {
             // On a full disk, for one, its supervisor cannot be told. The program must get its time to end all the same.
-            tracing::warn!(replica = %self.spec.replica, %error, "only its main processes are asked to end");
+            tracing::warn!(replica = %self.spec.replica, %error, "cannot write the stop request; signalling only the main process group");
             if let Some(process) = &self.process {
                 signal_group(process, signal_number(self.spec.stop.signal));
                 signal_group(process, Signal::CONT);
@@ -117,7 +117,7 @@ impl Run {
         if self.spec.fence.is_some()
             && let Err(error) = extend_deadline(&self.dirs.fence(), until)
         {
-            tracing::warn!(replica = %self.spec.replica, %error, "its lease cannot be extended, so it will be killed");
+            tracing::warn!(replica = %self.spec.replica, %error, "cannot extend the singleton's lease, so it will be fenced");
         }
     }
 
@@ -131,7 +131,7 @@ impl Run {
         let done =
             if healthy { record::write(&path, &self.spec.run, Durability::ThisBoot) } else { record::delete(&path) };
         if let Err(error) = done {
-            tracing::warn!(replica = %self.spec.replica, %error, "cannot note the replica's health");
+            tracing::warn!(replica = %self.spec.replica, %error, "cannot record the replica's health");
         }
     }
 }

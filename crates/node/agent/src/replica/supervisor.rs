@@ -78,11 +78,11 @@ async fn launch_supervisor(dirs: &ReplicaDir, run: u64, shim: &[OsString]) -> Re
     };
     match answer.as_deref() {
         Ok(STARTED) => {}
-        Ok("") => return Err(fail("it ended without a word".into())),
+        Ok("") => return Err(fail("it exited without output".into())),
         Ok(message) => return Err(fail(message.to_owned())),
         Err(_) => {
             let _ = child.kill().await;
-            return Err(fail("it took too long".into()));
+            return Err(fail("timed out".into()));
         }
     }
     match record::read::<ProcessRecord>(&dirs.process()) {
@@ -90,7 +90,7 @@ async fn launch_supervisor(dirs: &ReplicaDir, run: u64, shim: &[OsString]) -> Re
         other => {
             let _ = child.kill().await;
             let reason =
-                other.err().map_or_else(|| "it left no record of its process".into(), |error| error.to_string());
+                other.err().map_or_else(|| "it did not record its PID".into(), |error| error.to_string());
             Err(fail(reason))
         }
     }
@@ -114,7 +114,7 @@ pub(crate) async fn wait_for_exit(
         return systemd::wait_for_exit(dirs, spec, units, watch).await;
     }
     if let Err(error) = watch.ended().await {
-        tracing::error!(replica = %spec.replica, %error, "lost sight of its supervisor");
+        tracing::error!(replica = %spec.replica, %error, "cannot watch the replica's supervisor");
     }
     let outcome = outcome(dirs, spec, process);
     // A supervisor that was able to record the end has also killed what was left.
@@ -134,12 +134,12 @@ pub(super) fn outcome(dirs: &ReplicaDir, spec: &LaunchSpec, process: &Process) -
             return (record.outcome, exit);
         }
         Ok(_) => {}
-        Err(error) => tracing::warn!(replica = %spec.replica, %error, "cannot tell how it ended"),
+        Err(error) => tracing::warn!(replica = %spec.replica, %error, "cannot read the exit status"),
     }
     let message = if process.is_from_current_boot() {
-        "its supervisor was killed, and the program too"
+        "its supervisor was killed, and the process with it"
     } else {
-        "the machine was restarted"
+        "the machine rebooted"
     };
     (Outcome::Unknown { message: message.into() }, Exit { code: None, took: Millis::default() })
 }
@@ -150,7 +150,7 @@ pub(super) async fn kill_orphans(spec: &LaunchSpec, process: &Process) {
     let started = tokio::time::Instant::now();
     while process.is_from_current_boot() && kill_session(process) + leftovers.kill() > 0 {
         if started.elapsed() > KILL_TIMEOUT {
-            tracing::error!(replica = %spec.replica, "some of its processes do not end though they were killed");
+            tracing::error!(replica = %spec.replica, "some processes have not exited after SIGKILL");
             return;
         }
         tokio::time::sleep(Duration::from_millis(2)).await;

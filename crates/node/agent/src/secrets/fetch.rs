@@ -35,7 +35,7 @@ impl SecretFetcher {
                     failures = if complete { 0 } else { failures + 1 };
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "cannot ask for secrets");
+                    tracing::debug!(%error, "cannot fetch secrets");
                     failures += 1;
                 }
             }

@@ -72,7 +72,7 @@ impl SecretStore {
 
 /// The error for a secret that no server has sent yet.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("waits for the secret {0}: no server has given it yet")]
+#[error("waiting for the secret {0} from a server")]
 pub(crate) struct MissingSecret(Name);
 
 #[cfg(test)]

@@ -53,9 +53,9 @@ pub(crate) fn secret_variables(
 /// The reason why secrets cannot be variables.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SecretVariableError {
-    #[error("the secret {0} is no text, so it cannot be a variable; give it to the program as a file")]
+    #[error("cannot use the secret {0} as an environment variable: it is not text; pass it as a file")]
     NotText(Name),
-    #[error("its secret variables exceed {limit}; give large secrets to the program as files")]
+    #[error("its secret variables exceed {limit}; pass large secrets as files")]
     TooLarge { limit: Bytes },
 }
 

@@ -94,7 +94,7 @@ impl Servers {
     pub(crate) fn set_urls(&self, urls: Vec<String>) {
         let client = self.client();
         if urls != *client.servers() {
-            tracing::info!(servers = urls.join(" "), "the cluster has other servers now");
+            tracing::info!(servers = urls.join(" "), "the server list changed");
             client.set_servers(urls);
             self.current.send_replace(client.starting_with(self.server_offset));
         }

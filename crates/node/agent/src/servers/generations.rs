@@ -42,7 +42,7 @@ impl GenerationWatcher {
                 () = self.servers.failed_over() => continue,
                 () = overdue(&mut self.newest, own, self.servers.scale_interval(Self::STALE_REQUEST_TIMEOUT)) => {
                     // Either the server is silent, or its response was just about to arrive.
-                    tracing::debug!(%own, "there is a newer generation, but no server sends it");
+                    tracing::debug!(%own, "timed out waiting for a newer generation");
                     repeated += 1;
                     if repeated % Self::MAX_RETRIES == 0 {
                         self.servers.fail_over();
@@ -75,7 +75,7 @@ impl GenerationWatcher {
                     }
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "cannot ask for the generation");
+                    tracing::debug!(%error, "cannot fetch the generation");
                     self.pause(own, retry_delay(self.timings.retry, failures)).await;
                     failures = failures.saturating_add(1);
                 }

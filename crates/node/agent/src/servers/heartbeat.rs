@@ -129,7 +129,7 @@ impl Heartbeats {
             let next = match answer {
                 Ok(reply) => {
                     if !std::mem::replace(&mut answered, true) {
-                        tracing::info!("a server answers again");
+                        tracing::info!("reconnected to a server");
                     }
                     known = !reply.unknown;
                     every = reply.every.duration().max(Self::MIN_INTERVAL);
@@ -194,9 +194,9 @@ impl Heartbeats {
     fn failed(&self, error: Option<ClientError>, is_first: bool) -> bool {
         match &error {
             Some(error) if is_first => {
-                tracing::warn!(%error, "the heartbeat was not taken; replicas go on as they are")
+                tracing::warn!(%error, "heartbeat failed; replicas keep running")
             }
-            None if is_first => tracing::warn!("no answer to the heartbeat; replicas go on as they are"),
+            None if is_first => tracing::warn!("heartbeat timed out; replicas keep running"),
             _ => {}
         }
         // A server that refuses the heartbeat for good may still have a plan for the node.

@@ -49,7 +49,7 @@ pub(crate) async fn refresh_server_list(
         match keyring.survey(&configured).await {
             Ok(_) => servers.set_urls(keyring.content().urls(&configured)),
             Err(error) => {
-                tracing::warn!(%error, "most of the servers are not trusted here; this node may have to join again");
+                tracing::warn!(%error, "this node does not trust most of the servers; it may have to join again");
             }
         }
     }

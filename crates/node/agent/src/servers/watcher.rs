@@ -86,6 +86,6 @@ impl NodeWatcher {
     async fn report(&self, report: Unreachable) {
         let client = self.servers.client();
         let verdict = timeout(Self::UNREACHABLE_INTERVAL, client.call(ReportUnreachable, [&self.node], &report)).await;
-        tracing::debug!(node = %report.node, ?verdict, "the watched node does not answer");
+        tracing::debug!(node = %report.node, ?verdict, "the watched node is unreachable");
     }
 }

@@ -98,7 +98,7 @@ impl Command {
             let _ = kill_process(pid, signal);
         }
         if tokio::time::timeout(CLEANUP_TIMEOUT, self.shim.wait()).await.is_err() {
-            tracing::warn!("a command beside a replica did not end in time");
+            tracing::warn!("timed out waiting for an exec command to exit");
         }
     }
 }

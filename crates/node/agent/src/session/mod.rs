@@ -117,7 +117,7 @@ async fn open(
     body: Body,
 ) -> Response {
     let (Ok(service), Ok(index)) = (ServiceName::from_file_name(&service), index.parse()) else {
-        return error_response(ErrorCode::Invalid, "a replica is named like /v1/replicas/web/3/session");
+        return error_response(ErrorCode::Invalid, "invalid replica: expected a path like /v1/replicas/web/3/session");
     };
     let slot = match sessions.admit(&service) {
         Ok(slot) => slot,
@@ -126,8 +126,8 @@ async fn open(
     let mut body = StreamReader::new(body.into_data_stream().map_err(io::Error::other));
     let request = match tokio::time::timeout(FIRST_LINE_TIMEOUT, first_line(&mut body)).await {
         Ok(Ok(request)) => request,
-        Ok(Err(error)) => return error_response(ErrorCode::Invalid, format!("it does not know this session: {error}")),
-        Err(_) => return error_response(ErrorCode::Invalid, "the session did not begin"),
+        Ok(Err(error)) => return error_response(ErrorCode::Invalid, format!("invalid session request: {error}")),
+        Err(_) => return error_response(ErrorCode::Invalid, "timed out waiting for the session request"),
     };
     let (near, far) = tokio::io::duplex(BUFFER_SIZE);
     let connection = tokio::io::join(body, near);
@@ -227,6 +227,6 @@ async fn exchange(connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'stat
         .keep_alive_timeout(KEEPALIVE.1);
     let served = builder.serve_connection(TokioIo::new(connection), TowerToHyperService::new(router)).await;
     if let Err(error) = served {
-        tracing::debug!(%error, "the client of a session has left without a word");
+        tracing::debug!(%error, "the session client disconnected unexpectedly");
     }
 }

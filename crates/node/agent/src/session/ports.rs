@@ -56,7 +56,7 @@ pub(super) fn router(port: ForwardedPort) -> Router {
 async fn connect(State(port): State<Arc<ForwardedPort>>, body: Body) -> Response {
     // Another program may have got the port since.
     if port.process.pid().is_some() && !port.process.is_alive() {
-        return (StatusCode::GONE, "the replica has ended").into_response();
+        return (StatusCode::GONE, "the replica has exited").into_response();
     }
     let connected = async { Target::new(&port.spec, &port.name).await?.connect().await };
     match tokio::time::timeout(CONNECT_TIMEOUT, connected).await {
@@ -66,7 +66,7 @@ async fn connect(State(port): State<Arc<ForwardedPort>>, body: Body) -> Response
             Body::from_stream(ReaderStream::new(reader)).into_response()
         }
         Ok(Err(error)) => (StatusCode::BAD_GATEWAY, error.to_string()).into_response(),
-        Err(_) => (StatusCode::GATEWAY_TIMEOUT, "the replica does not accept the connection").into_response(),
+        Err(_) => (StatusCode::GATEWAY_TIMEOUT, "timed out connecting to the replica").into_response(),
     }
 }
 

@@ -15,16 +15,16 @@ pub(super) struct RunningReplica {
 /// The reason why there is no session.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SessionError {
-    #[error("{0} does not run at the moment; `icefield status` says more")]
+    #[error("{0} is not running; see `icefield status`")]
     NotRunning(ReplicaId),
-    #[error("there is no command")]
+    #[error("no command given")]
     NoCommand,
     #[error(
-        "{replica} has declared no TCP port {port}{}",
+        "{replica} has no TCP port {port}{}",
         if known.is_empty() { String::new() } else { format!("; it has {known}") }
     )]
     NoPort { replica: ReplicaId, port: String, known: String },
-    #[error("the command cannot be started: {0}")]
+    #[error("cannot start the command: {0}")]
     NotStarted(#[from] std::io::Error),
 }
 

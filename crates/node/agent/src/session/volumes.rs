@@ -70,7 +70,7 @@ enum TransferError {
     AgentStopped,
     #[error(transparent)]
     Hold(#[from] HoldError),
-    #[error("{0} has data already; --replace deletes it")]
+    #[error("{0} already has data; --replace deletes it")]
     NotEmpty(ReplicaId),
     #[error("another process uses the volumes of {0}")]
     InUse(ReplicaId),
@@ -110,7 +110,7 @@ impl VolumeTransfer {
             .map(|down| format!("{id} was stopped for {down}, and is starting again"))
             .map_err(Arc::new);
         if let Err(error) = &outcome {
-            tracing::warn!(replica = %id, %error, "its volumes were not exported or imported");
+            tracing::warn!(replica = %id, %error, "volume export or import failed");
         }
         client.outcome.send_replace(Some(outcome));
     }
@@ -124,7 +124,7 @@ async fn export(
     id: &ReplicaId,
     mut archive: DuplexStream,
 ) -> Result<Millis, TransferError> {
-    let hold = holds.hold(id, "waits until its volumes are exported").await?;
+    let hold = holds.hold(id, "waiting for its volumes to be exported").await?;
     let begin = Instant::now();
     let own = quiesced_volumes(holds, id)?;
     let (near, mut far) = tokio::io::duplex(BUFFER_SIZE);
@@ -141,7 +141,7 @@ async fn export(
             break;
         }
         let sent = tokio::time::timeout(STALL_TIMEOUT, archive.write_all(&buffer[..read])).await;
-        sent.map_err(|_| io::Error::other("the client took nothing for a minute, so the replica goes on"))??;
+        sent.map_err(|_| io::Error::other("export aborted: the client read nothing for a minute; restarting the replica"))??;
     }
     drop(far);
     // After an error, the client gets no checksum, and the reason.
@@ -173,7 +173,7 @@ async fn import(
         if fs::read_dir(&to)?.next().is_some() { Ok(()) } else { Err(TransferError::Empty) }
     });
     unpacked.await.map_err(io::Error::other)??;
-    let hold = holds.hold(id, "waits until its volumes are replaced").await?;
+    let hold = holds.hold(id, "waiting for its volumes to be replaced").await?;
     let begin = Instant::now();
     let own = quiesced_volumes(holds, id)?;
     // The replica may have written something meanwhile.
@@ -216,7 +216,7 @@ impl StagingDir {
         DirBuilder::new().recursive(true).mode(0o700).create(dirs.incomplete_volumes())?;
         match DirBuilder::new().mode(0o700).create(&directory) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                Err(io::Error::other(format!("another import into {id} is under way")))
+                Err(io::Error::other(format!("another import into {id} is in progress")))
             }
             created => created.map(|()| Self { dirs: dirs.clone(), directory }),
         }
@@ -230,7 +230,7 @@ impl Drop for StagingDir {
             // The import has taken it.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
-                tracing::warn!(directory = %self.directory.display(), %error, "it stays until the next start")
+                tracing::warn!(directory = %self.directory.display(), %error, "cannot delete the staging directory; will retry when the agent restarts")
             }
         }
     }

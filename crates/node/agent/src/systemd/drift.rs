@@ -52,7 +52,7 @@ impl Drift {
                 units.manager.request_reload();
                 self.record(
                     format!(
-                        "{id}: {} in {directory} was changed by someone, and is as declared again",
+                        "{id}: {} in {directory} was modified outside of Icefield and has been restored",
                         changed.join(", ")
                     ),
                     now,
@@ -60,7 +60,7 @@ impl Drift {
             }
             Err(error) => {
                 let text =
-                    format!("{id}: its units in {directory} were changed by someone, and cannot be put right: {error}");
+                    format!("{id}: unit files in {directory} were modified outside of Icefield and cannot be restored: {error}");
                 // Every check finds this error again, but it is reported once.
                 if self.findings.iter().all(|(_, finding)| *finding != text) {
                     self.record(text, now);

@@ -42,7 +42,7 @@ pub(crate) async fn launch(
 ) -> Result<(Process, RunWatch), StartError> {
     let manager = &units.manager;
     units.install(before).map_err(|error| {
-        StartError::retryable(format!("cannot put its units into {}: {error}", manager.unit_dir.display()))
+        StartError::retryable(format!("cannot install unit files in {}: {error}", manager.unit_dir.display()))
     })?;
     manager.reload().await.map_err(StartError::retryable)?;
     manager.reset_failed(&units.all()).await;
@@ -114,7 +114,7 @@ async fn show(units: &SystemdUnits) -> UnitState {
     loop {
         match units.manager.show(&[&units.service]).await {
             Ok(mut states) => return states.remove(0),
-            Err(error) => tracing::warn!("systemd does not show {}, and is asked again: {error}", units.target),
+            Err(error) => tracing::warn!("cannot get the state of {} from systemd; retrying: {error}", units.target),
         }
         sleep(pause).await;
         pause = (pause * 2).min(MAX_POLL_INTERVAL);
@@ -158,7 +158,7 @@ pub(crate) async fn wait_for_exit(
     watch: &mut RunWatch,
 ) -> (Outcome, Exit) {
     if let Err(error) = watch.ended().await {
-        tracing::error!(replica = %spec.replica, %error, "lost sight of its units");
+        tracing::error!(replica = %spec.replica, %error, "cannot watch the replica's systemd units");
     }
     let outcome = outcome(spec, &show(units).await);
     end(spec, units).await;
@@ -171,12 +171,12 @@ pub(crate) async fn wait_for_exit(
 /// Returns how the run ended.
 fn outcome(spec: &LaunchSpec, state: &UnitState) -> Outcome {
     if !state.has_ended() {
-        Outcome::Unknown { message: "it has ended, and runs again: someone else started it".into() }
+        Outcome::Unknown { message: "restarted outside of Icefield".into() }
     } else if state.was_tried {
         state.outcome(spec.memory)
     } else {
         // It has run, but systemd forgets the result if somebody stops the target by hand.
-        Outcome::Unknown { message: "systemd was told to stop it".into() }
+        Outcome::Unknown { message: "stopped through systemd".into() }
     }
 }
 
@@ -187,7 +187,7 @@ async fn end(spec: &LaunchSpec, units: &SystemdUnits) {
     let begun = Instant::now();
     let mut pause = POLL_BACKOFF.0;
     while let Err(error) = units.manager.stop(&all, patience).await {
-        tracing::warn!(replica = %spec.replica, "{error}; its units are killed");
+        tracing::warn!(replica = %spec.replica, "{error}; killing the units");
         units.manager.kill(&all);
         // Units that are already gone cannot be stopped, and need not be.
         let gone = units.manager.show(&all).await.is_ok_and(|states| states.iter().all(UnitState::has_ended));
@@ -213,7 +213,7 @@ pub(crate) async fn adopt(dirs: &ReplicaDir, spec: &LaunchSpec, units: &SystemdU
         (Some(state), Some(_)) => up(state),
         // It is assumed to run. If that is wrong, its watch notices as soon as systemd answers.
         (None, Some(record)) => {
-            tracing::warn!(replica = %spec.replica, "assumed to run until systemd answers");
+            tracing::warn!(replica = %spec.replica, "assuming that the replica is running until systemd responds");
             Some(record.process.clone()).filter(Process::is_alive).or_else(|| Some(Process::none()))
         }
         (_, None) => None,
@@ -248,7 +248,7 @@ pub(crate) async fn adopt(dirs: &ReplicaDir, spec: &LaunchSpec, units: &SystemdU
 /// Adopts a replica whose units have ended.
 async fn ended(spec: &LaunchSpec, units: &SystemdUnits, record: Option<ProcessRecord>, state: &UnitState) -> Adopted {
     let how = match &record {
-        Some(record) if !record.process.is_from_current_boot() => "the machine was restarted".to_owned(),
+        Some(record) if !record.process.is_from_current_boot() => "the machine rebooted".to_owned(),
         _ => outcome(spec, state).to_string(),
     };
     end(spec, units).await;
@@ -257,7 +257,7 @@ async fn ended(spec: &LaunchSpec, units: &SystemdUnits, record: Option<ProcessRe
             incarnation: spec.incarnation.clone(),
             restarts: spec.restarts,
             failures: spec.failures,
-            how: format!("{how}, while no agent was there"),
+            how: format!("{how}, while the agent was down"),
             exit: Exit { code: None, took: Millis::default() },
             once: spec.once,
         },

@@ -88,7 +88,7 @@ impl Copies {
         match move_to_trash(self.store.dirs(), directory) {
             Ok(()) => delete_removed(self.store.dirs()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => tracing::warn!(%error, "{} stays until the next start", directory.display()),
+            Err(error) => tracing::warn!(%error, "cannot delete {}; will retry when the agent restarts", directory.display()),
         }
     }
 }

@@ -81,21 +81,21 @@ pub(super) async fn fetch(
             Err(FailedAttempt::Unreachable(error)) => (heard.elapsed() > IDLE_TIMEOUT).then_some(error),
             Err(FailedAttempt::NotReady) => {
                 heard = Instant::now();
-                (begin.elapsed() > STOP_TIMEOUT).then(|| "their replica has not ended".to_owned())
+                (begin.elapsed() > STOP_TIMEOUT).then(|| "timed out waiting for the replica to stop".to_owned())
             }
             Err(FailedAttempt::Interrupted(error)) => {
                 heard = Instant::now();
                 interruptions += 1;
-                tracing::warn!(from = %fetch.from, error, "the copy of volumes broke off");
+                tracing::warn!(from = %fetch.from, error, "volume copy interrupted");
                 (interruptions >= MAX_INTERRUPTIONS).then_some(error)
             }
             Err(FailedAttempt::Failed(reason, error)) => {
-                tracing::error!(from = %fetch.from, error, "volumes cannot be copied to this node");
+                tracing::error!(from = %fetch.from, error, "cannot copy the volume to this node");
                 return CopyState::Failed { reason };
             }
         };
         if let Some(error) = gives_up {
-            tracing::error!(from = %fetch.from, url = fetch.url, error, "volumes could not be fetched");
+            tracing::error!(from = %fetch.from, url = fetch.url, error, "cannot fetch the volume");
             return CopyState::Failed { reason: CopyFailure::Unreachable };
         }
         sleep(RETRY_DELAY).await;
@@ -118,16 +118,16 @@ async fn attempt(
         }
     };
     let answer = timeout(RESPONSE_TIMEOUT, send_untrusted(http.client().get(url))).await;
-    let answer = answer.map_err(|_| FailedAttempt::Unreachable("it does not answer in time".into()))?;
+    let answer = answer.map_err(|_| FailedAttempt::Unreachable("the source node timed out".into()))?;
     let answer = answer.map_err(|error| FailedAttempt::Unreachable(error.to_string()))?;
     match answer.status().as_u16() {
         200 => {}
         503 => return Err(FailedAttempt::NotReady),
         // The other agent may not have the plan yet that lets this node copy.
-        status => return Err(FailedAttempt::Unreachable(format!("it answers with status {status}"))),
+        status => return Err(FailedAttempt::Unreachable(format!("the source node returned status {status}"))),
     }
     let size = answer.headers().get(&SIZE_HEADER).and_then(|size| size.to_str().ok()?.parse().ok());
-    let total = size.ok_or_else(|| FailedAttempt::Interrupted("it does not say how large they are".into()))?;
+    let total = size.ok_or_else(|| FailedAttempt::Interrupted("the source node did not report the volume's size".into()))?;
     let staged = staging_directory(store.dirs(), id, fetch.epoch);
     let metadata = VolumeMetadata::new(id, fetch.epoch, VolumeOwner::of(&fetch.replica, false), fetch.key.clone());
     check_space(&store.dirs().volumes(), total)?;
@@ -208,7 +208,7 @@ fn unpack(
         error => FailedAttempt::Interrupted(error.to_string()),
     })?;
     if !unpacked.has_checksum {
-        return Err(FailedAttempt::Interrupted("its end is missing".into()));
+        return Err(FailedAttempt::Interrupted("the archive is truncated".into()));
     }
     store.add_copy(staged, metadata).map_err(failed)
 }

@@ -61,11 +61,11 @@ pub(crate) struct Hold {
 /// A reason why a replica cannot be held.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum HoldError {
-    #[error("{0} has no volumes on the disk of this node")]
+    #[error("{0} has no local volumes on this node")]
     NoVolumes(ReplicaId),
-    #[error("the volumes of {0} are being copied or replaced already; try again later")]
+    #[error("the volumes of {0} are already being copied or replaced; try again later")]
     Busy(ReplicaId),
-    #[error("{0} has not ended in time")]
+    #[error("timed out waiting for {0} to stop")]
     StopTimeout(ReplicaId),
 }
 

@@ -29,18 +29,18 @@ pub(crate) struct Mounter {
 /// An error of mounting or unmounting a volume.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MountError {
-    #[error("the volume at {} cannot be mounted: {source}", target.display())]
+    #[error("cannot mount the volume at {}: {source}", target.display())]
     Mount { target: PathBuf, source: ProgramError },
-    #[error("{} stays mounted: {source}", target.display())]
+    #[error("cannot unmount {}: {source}", target.display())]
     Unmount { target: PathBuf, source: ProgramError },
-    #[error("{device} stays mapped, so no other node can use it: {source}")]
+    #[error("cannot unmap {device}, so no other node can use it: {source}")]
     Unmap { device: String, source: ProgramError },
 }
 
 /// An error of a program that mounts or unmounts volumes.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ProgramError {
-    #[error("this node has no program {program}; install the package {package}")]
+    #[error("{program} not found on this node; install the package {package}")]
     Missing { program: &'static str, package: &'static str },
     #[error("{command}: {source}")]
     NotRun { command: String, source: io::Error },

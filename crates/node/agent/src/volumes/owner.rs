@@ -48,7 +48,7 @@ pub(crate) async fn change_owner_of_directories(spec: &LaunchSpec) -> Result<(),
             }
             match change_owner(&directory, &account) {
                 Err(error) if nfs.is_some() && error.is_forbidden() => {
-                    tracing::info!("{error}; the export's permissions decide");
+                    tracing::info!("{error}; the NFS export's permissions apply");
                 }
                 done => done?,
             }
@@ -94,7 +94,7 @@ fn change_owner(directory: &Path, account: &Account) -> Result<(), OwnerError> {
     if new_owner(before) == (before.uid(), before.gid()) {
         return Ok(());
     }
-    tracing::info!("{} is handed over to user {}", directory.display(), account.uid);
+    tracing::info!("changing the owner of {} to user {}", directory.display(), account.uid);
     let mut walk = root.walk().map_err(failed)?;
     while let Some(entry) = walk.next() {
         let (_, file) = entry.map_err(failed)?;
@@ -143,11 +143,11 @@ pub(super) fn unify_owners(directory: &Path) -> io::Result<()> {
 /// An error of changing the owner of a directory.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OwnerError {
-    #[error("{} cannot be handed over to the service's user: {source}", path.display())]
+    #[error("cannot chown {} to the service's user: {source}", path.display())]
     ToService { path: PathBuf, source: io::Error },
-    #[error("{} cannot be taken back from its user: {source}", path.display())]
+    #[error("cannot chown {} to root: {source}", path.display())]
     ToRoot { path: PathBuf, source: io::Error },
-    #[error("its directories cannot be handed over: {0}")]
+    #[error("cannot chown the replica's directories: {0}")]
     Aborted(#[source] tokio::task::JoinError),
 }
 

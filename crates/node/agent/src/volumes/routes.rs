@@ -77,7 +77,7 @@ async fn send(
     let sent = holds.volumes().sends.get(&id).cloned();
     let Some(sent) = sent.filter(|sent| sent.send.epoch == epoch && node.is_none_or(|node| node == sent.send.to))
     else {
-        return error_response(ErrorCode::NotFound, "no such volume moves to your node");
+        return error_response(ErrorCode::NotFound, "no such volume is being moved to the requesting node");
     };
     let volume = holds.store().dirs().volume(id);
     // A process that is none of this agent's could still write.
@@ -105,7 +105,7 @@ fn archive(data: PathBuf) -> Body {
     let near = SyncIoBridge::new(near);
     spawn_blocking(move || {
         if let Err(error) = pack_exactly(&[(VolumeDir::DATA, &data)], near) {
-            tracing::warn!(directory = %data.display(), %error, "a volume was not copied to another node");
+            tracing::warn!(directory = %data.display(), %error, "cannot copy a volume to another node");
         }
     });
     Body::from_stream(ReaderStream::with_capacity(far, BUFFER_SIZE))

@@ -36,7 +36,7 @@ impl<R: Read> Read for SpaceLimitedReader<R> {
         if self.unchecked >= CHECK_EVERY_BYTES {
             self.unchecked = 0;
             if free_for_copies(&self.directory)? < CHECK_EVERY_BYTES {
-                let message = format!("the disk has too little space; {} stay free", Bytes::new(RESERVED_BYTES));
+                let message = format!("not enough disk space: {} must stay free", Bytes::new(RESERVED_BYTES));
                 return Err(io::Error::new(io::ErrorKind::StorageFull, message));
             }
         }

@@ -94,7 +94,7 @@ impl VolumeStore {
         let _changes = self.lock();
         let stored = self.inspect(send.original.id);
         let sealed = VolumeMetadata::seal(send, stored.as_ref());
-        self.write(&sealed.ok_or_else(|| io::Error::other("this node lacks the planned copy"))?, stored.is_none())
+        self.write(&sealed.ok_or_else(|| io::Error::other("this node does not have the expected copy of the volume"))?, stored.is_none())
     }
 
     /// Makes the complete directory `staged`, which has a subdirectory `data`, a volume with this metadata.
@@ -118,7 +118,7 @@ impl VolumeStore {
             let data = self.dirs.volume(*id).data();
             let device = fs::metadata(&data).map_err(|error| io::Error::other(format!("volume {key}: {error}")))?.dev();
             if is_mount_point(&data) || device != fs::metadata(staged)?.dev() {
-                return Err(io::Error::other(format!("the volume {key} is on a file system of its own")));
+                return Err(io::Error::other(format!("the volume {key} is on a separate file system")));
             }
             create_directory(&staged.join(key.as_str()))?;
             super::owner::unify_owners(&staged.join(key.as_str()))?;

@@ -49,7 +49,7 @@ impl ContainerIds {
         let mut known: BTreeMap<String, Self> = match record::read(&file) {
             Ok(known) => known.unwrap_or_default(),
             Err(error) => {
-                tracing::warn!(%error, "namespaces get new user IDs for containers; their files change owners");
+                tracing::warn!(%error, "cannot read the container UID ranges; allocating new ones, so files will change owners");
                 // No namespace can have such a name, so these ranges stay reserved for as long as they own files.
                 owners(dirs)
                     .into_iter()

@@ -121,11 +121,11 @@ impl Accounts {
             Some(user) => {
                 let account = passwd.find(user).or_else(|| user.number().map(unlisted));
                 let account = account.ok_or_else(|| {
-                    StartError::retryable(format!("this node has no user {user}; its base can declare one"))
+                    StartError::retryable(format!("user {user} not found on this node; declare it in the node's base"))
                 })?;
                 if allowed.is_some_and(|allowed| !allowed.iter().any(|one| is_user_of(one, &account, &passwd))) {
                     return Err(StartError::permanent(format!(
-                        "this node lets no service run as {user}: leave out user = \"{user}\", or start its agent with \
+                        "this node does not allow services to run as {user}: remove user = \"{user}\", or start its agent with \
                          --allow-user {user}"
                     )));
                 }
@@ -204,8 +204,8 @@ impl Accounts {
 /// The error for a directory on the way to the agent's data directory that the users of services cannot pass through.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "services cannot come to their directories, because {directory} is closed to their users: open it (chmod o+x {directory}), or start \
-     the agent with another --data", directory = .0.display()
+    "permission denied: service users cannot traverse {directory}; run `chmod o+x {directory}`, or start the agent with another \
+     --data", directory = .0.display()
 )]
 pub struct InaccessibleDirectory(PathBuf);
 

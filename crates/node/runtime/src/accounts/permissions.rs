@@ -23,7 +23,7 @@ pub(super) fn grant(
     let allowed_groups = allowed.map(|allowed| groups(allowed, passwd));
     let number = |group: &SystemGroup| {
         let number = passwd.group(group).ok_or_else(|| {
-            StartError::retryable(format!("this node has no group {group}; its base can declare one"))
+            StartError::retryable(format!("group {group} not found on this node; declare it in the node's base"))
         })?;
         match &allowed_groups {
             Some(allowed) if !allowed.contains(&number) => Err(denied(&Privilege::Group(group.clone()))),
@@ -60,7 +60,7 @@ pub(super) fn groups(allowed: &[Privilege], passwd: &Passwd) -> BTreeSet<u32> {
 fn denied(privilege: &Privilege) -> StartError {
     let option = privilege.option();
     StartError::permanent(format!(
-        "this node gives no service the {privilege}: leave it out of process(), or start its agent with {option}"
+        "this node does not allow the {privilege}: remove it from process(), or start its agent with {option}"
     ))
 }
 

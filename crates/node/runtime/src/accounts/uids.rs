@@ -32,7 +32,7 @@ impl UidAllocator {
     /// Reads the numbers that the previous agent recorded.
     pub(super) fn open(dirs: &DataDir) -> Self {
         let read = record::read::<BTreeMap<ServiceName, u32>>(&dirs.users()).unwrap_or_else(|error| {
-            tracing::warn!(%error, "services may get new users; their directories are handed over to these");
+            tracing::warn!(%error, "cannot read the UID allocations; services may get new UIDs, and their directories new owners");
             None
         });
         let known = read.unwrap_or_default();
@@ -89,9 +89,9 @@ impl UidAllocator {
 /// An error of choosing a service's user number.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum UidError {
-    #[error("all users for services are taken on this node")]
+    #[error("no service UIDs are left on this node")]
     Exhausted,
-    #[error("its user cannot be noted: {0}")]
+    #[error("cannot save the UID allocation: {0}")]
     NotSaved(#[source] RecordError),
 }
 

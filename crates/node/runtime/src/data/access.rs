@@ -112,7 +112,7 @@ pub fn open_paths(dirs: &DataDir, id: &ReplicaId, access: Access) -> Result<(), 
 
 /// An error of opening a replica's directory to the replica's user.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot open {} to its user: {source}", directory.display())]
+#[error("cannot give the service's user access to {}: {source}", directory.display())]
 pub struct AccessError {
     directory: PathBuf,
     source: io::Error,

@@ -54,12 +54,12 @@ async fn watch(directory: PathBuf, full: watch::Sender<Option<FullDisk>>) {
                 if now.is_some() != was_full {
                     match &now {
                         Some(disk) => tracing::warn!(free = %disk.free, path = %disk.path, "the disk is nearly full"),
-                        None => tracing::info!("there is space on the disk again"),
+                        None => tracing::info!("disk space has recovered"),
                     }
                 }
                 full.send_if_modified(|before| std::mem::replace(before, now.clone()) != now);
             }
-            Err(error) => tracing::debug!(%error, "how full the disk is cannot be told"),
+            Err(error) => tracing::debug!(%error, "cannot read the disk usage"),
         }
         tokio::time::sleep(pause).await;
     }

@@ -57,7 +57,7 @@ fn open_within(dirs: &DataDir, in_memory: &[&str], on_disk: bool) -> Result<(), 
         }
     }
     if on_disk {
-        tracing::warn!("there is no file system in memory, so secrets are kept on a disk, in {}", path.display());
+        tracing::warn!("no tmpfs is available, so secrets are stored on disk in {}", path.display());
         return create(&path).map_err(fail);
     }
     Err(PrivateDirectoryError::NoTmpfs { tried: in_memory.join(" nor "), path })
@@ -67,15 +67,15 @@ fn open_within(dirs: &DataDir, in_memory: &[&str], on_disk: bool) -> Result<(), 
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum PrivateDirectoryError {
-    #[error("cannot open {} to the users of services: {source}", path.display())]
+    #[error("cannot give service users access to {}: {source}", path.display())]
     Open { path: PathBuf, source: io::Error },
-    #[error("secrets cannot be kept at {}: {source}", path.display())]
+    #[error("cannot store secrets in {}: {source}", path.display())]
     Create { path: PathBuf, source: io::Error },
-    #[error("{} is on a disk, where no secret is written, and is not empty: {source}", path.display())]
+    #[error("cannot store secrets in {}: it is not on a tmpfs, and is not empty: {source}", path.display())]
     OnDisk { path: PathBuf, source: io::Error },
     #[error(
-        "no secret is written to a disk, and neither {tried} is a file system in memory that this agent may write to; mount one: \
-         mount -t tmpfs -o mode=0700,nosuid,nodev tmpfs {}", path.display()
+        "secrets are never written to disk, and neither {tried} is a writable tmpfs; mount one: mount -t tmpfs -o \
+         mode=0700,nosuid,nodev tmpfs {}", path.display()
     )]
     NoTmpfs { tried: String, path: PathBuf },
 }
@@ -90,7 +90,7 @@ pub fn clear(dirs: &DataDir) {
         Err(error) => Err(error),
     };
     if let Err(error) = cleared {
-        tracing::warn!(%error, "secrets stay in {}", path.display());
+        tracing::warn!(%error, "cannot delete the secrets in {}", path.display());
     }
 }
 
@@ -120,7 +120,7 @@ fn create(directory: &Path) -> io::Result<()> {
             true => Ok(()),
             false => Err(io::Error::new(
                 io::ErrorKind::PermissionDenied,
-                "others may read or write it, so it is not this agent's alone",
+                "insecure permissions: other users can read or write the directory",
             )),
         },
         other => other,

@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 pub enum RecordError {
     #[error("cannot read {}: {source}", path.display())]
     Unreadable { path: PathBuf, source: io::Error },
-    #[error("{} does not hold what it should: {source}", path.display())]
+    #[error("{} is corrupt: {source}", path.display())]
     Corrupt { path: PathBuf, source: serde_json::Error },
     #[error("cannot write {}: {source}", path.display())]
     Unwritable { path: PathBuf, source: io::Error },

@@ -46,5 +46,5 @@ pub(super) fn program(
 /// Returns the words of a command with the values of the replica's variables.
 pub(super) fn expanded(launch: &Launch<'_>, words: &[String]) -> Result<Vec<String>, StartError> {
     let lookup = |name: &str| launch.variables.get(name).cloned();
-    expand_all(words, &lookup).map_err(|error| StartError::permanent(format!("its command: {error}")))
+    expand_all(words, &lookup).map_err(|error| StartError::permanent(format!("invalid command: {error}")))
 }

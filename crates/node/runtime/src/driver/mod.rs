@@ -201,7 +201,7 @@ impl Drivers {
         let name = unit.run.driver();
         self.available.iter().copied().find(|driver| driver.name() == name).ok_or_else(|| {
             let needs = Run::driver_requirements(name).unwrap_or("a newer version");
-            StartError::permanent(format!("this agent has no {name} driver; for that it needs {needs}"))
+            StartError::permanent(format!("this agent has no {name} driver, which needs {needs}"))
         })
     }
 

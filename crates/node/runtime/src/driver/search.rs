@@ -39,9 +39,9 @@ pub fn find_executable(name: &str, path: &str, workdir: &Path) -> Result<PathBuf
 pub enum ExecutableNotFound {
     #[error("{name}: {} is not executable", file.display())]
     NotExecutable { name: String, file: PathBuf },
-    #[error("{name}: there is no file {}", file.display())]
+    #[error("{name}: no such file: {}", file.display())]
     NoFile { name: String, file: PathBuf },
-    #[error("{name}: no such program in PATH ({path})")]
+    #[error("{name}: executable not found in PATH ({path})")]
     NotInPath { name: String, path: String },
     #[error("{name}: the search in PATH timed out; shorten PATH")]
     Timeout { name: String },

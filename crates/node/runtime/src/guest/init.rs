@@ -32,7 +32,7 @@ pub(super) fn first_process() -> io::Result<i32> {
     let main = Pid::from_child(&own_command()?.arg("main").spawn()?);
     loop {
         if rustix::process::wait(WaitOptions::empty())?.is_some_and(|(child, _)| child == main) {
-            return Err(io::Error::other("Icefield's program in the guest has ended"));
+            return Err(io::Error::other("the guest agent has exited"));
         }
     }
 }
@@ -55,7 +55,7 @@ fn run_program() -> io::Result<GuestMessage> {
     if let Some((seed, now)) = spec.resumed {
         reseed_after_restore(&seed, now)?;
     }
-    let program = spec.program.as_ref().ok_or_else(|| io::Error::other("the guest has no program"))?;
+    let program = spec.program.as_ref().ok_or_else(|| io::Error::other("the guest has no command to run"))?;
     mount_root(&spec, program)?;
     let server = Server::start(spec)?;
     let (output, input) = io::pipe()?;
@@ -129,7 +129,7 @@ fn reseed_after_restore(seed: &[u8], now: Timestamp) -> io::Result<()> {
     let mut random = File::options().write(true).open("/dev/urandom")?;
     random.write_all(seed)?;
     // SAFETY: random(4) defines this request for this device, without an argument.
-    unsafe { ioctl(&random, NoArg::<RNDRESEEDCRNG>::new()) }.context("seed random numbers")?;
+    unsafe { ioctl(&random, NoArg::<RNDRESEEDCRNG>::new()) }.context("reseed the random number generator")?;
     let now = Timespec::try_from(Duration::from_millis(now.millis())).map_err(io::Error::other)?;
     clock_settime(ClockId::Realtime, now).context("set the clock")
 }
@@ -193,7 +193,7 @@ fn bind(from: &Path, to: &Path) -> io::Result<()> {
     } else {
         to.parent().map_or(Ok(()), create_directory)?;
         if !to.exists() {
-            File::create(to).context(format_args!("make {}", to.display()))?;
+            File::create(to).context(format_args!("create {}", to.display()))?;
         }
         mount_bind(from, to)
     };

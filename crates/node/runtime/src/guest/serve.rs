@@ -48,7 +48,7 @@ impl Server {
     /// Listens for the node, and starts the name server.
     pub(super) fn start(spec: GuestSpec) -> io::Result<Self> {
         if let Some(resolver) = spec.resolver.clone() {
-            let (udp, tcp) = Resolver::bind().context("answer DNS")?;
+            let (udp, tcp) = Resolver::bind().context("serve DNS")?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
             runtime.block_on(async { resolver.serve(udp, tcp) })?;
             thread::spawn(move || runtime.block_on(std::future::pending::<()>()));

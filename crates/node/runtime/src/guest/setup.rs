@@ -51,7 +51,7 @@ pub(super) fn set_up_identity() -> io::Result<GuestSpec> {
 pub(super) fn identity_disk() -> io::Result<String> {
     let line = fs::read_to_string("/proc/cmdline")?;
     let disk = line.split_whitespace().find_map(|word| word.strip_prefix("icefield.identity="));
-    let disk = disk.ok_or_else(|| io::Error::other("this is no guest of Icefield"))?;
+    let disk = disk.ok_or_else(|| io::Error::other("not running in an Icefield guest"))?;
     wait_for(disk, || Path::new(disk).exists().then(|| disk.to_owned()))
 }
 
@@ -108,7 +108,7 @@ pub(super) fn create_directory(directory: &Path) -> io::Result<()> {
         .recursive(true)
         .mode(0o755)
         .create(directory)
-        .context(format_args!("make {}", directory.display()))
+        .context(format_args!("create {}", directory.display()))
 }
 
 fn network_device() -> Option<u32> {

@@ -8,7 +8,7 @@ pub(crate) fn pack(path: &Path) -> i32 {
     let mut status = 0;
     let packed = icefield_archive::pack(path, io::stdout().lock(), |path, error| {
         status = 1;
-        print_error(&format!("{} is left out: {error}", path.display()));
+        print_error(&format!("skipping {}: {error}", path.display()));
     });
     if let Err(error) = packed {
         print_error(&format!("{}: {error}", path.display()));
@@ -23,7 +23,7 @@ pub(crate) fn unpack(path: &Path) -> i32 {
     let unpacked = icefield_archive::unpack(io::stdin().lock(), path, |path| {
         status = 1;
         print_error(&format!(
-            "{path} is left out: it is a link that leads out of the copy, or neither a file nor a directory"
+            "skipping {path}: it is a symlink that points outside the copy, or a special file"
         ));
     });
     if let Err(error) = unpacked {

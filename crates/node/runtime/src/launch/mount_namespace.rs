@@ -39,10 +39,10 @@ pub(super) fn set_up_mount_namespace(spec: &LaunchSpec, dirs: &ReplicaDir) -> Re
     match unshare_mounts() {
         // The agent may run in a container that forbids mounts.
         Err(error) if !is_declared && error.kind() == io::ErrorKind::PermissionDenied => return Ok(()),
-        unshared => unshared.map_err(failed("own mounts"))?,
+        unshared => unshared.map_err(failed("a mount namespace"))?,
     }
     for directory in &exec_context.hidden {
-        hide(directory, &spec.program.directory).map_err(failed("a view without other tenants' files"))?;
+        hide(directory, &spec.program.directory).map_err(failed("the mounts that hide other tenants' files"))?;
     }
     if let Some(directory) = exec_context.secret_files.as_ref().filter(|directory| directory.exists()) {
         let flags = MountFlags::BIND | MountFlags::RDONLY | MountFlags::NOSUID | MountFlags::NODEV;

@@ -294,25 +294,25 @@ impl fmt::Display for Outcome {
             // The command has not begun yet, so only the shell that called it is known.
             Self::Exited { code, left: Some(name) } if ["sh", "bash", "dash"].contains(&name.as_str()) => write!(
                 f,
-                "exited with status {code}, but left a command running in the background, which was ended, too: have it stay \
-                 in the foreground, without `&`"
+                "exited with status {code}, but left a command running in the background, which was also stopped: run it in the \
+                 foreground, without `&`"
             ),
             Self::Exited { code, left: Some(name) } => {
                 write!(
                     f,
-                    "exited with status {code}, but left {name} running in the background, which was ended, too: "
+                    "exited with status {code}, but left {name} running in the background, which was also stopped: "
                 )?;
                 match foreground_option(name) {
-                    Some(option) => write!(f, "have it stay in the foreground with {option}"),
-                    None => f.write_str("have it stay in the foreground"),
+                    Some(option) => write!(f, "run it in the foreground with {option}"),
+                    None => f.write_str("run it in the foreground"),
                 }
             }
             Self::Signalled { signal } => match signal_name(*signal) {
                 Some(name) => write!(f, "killed by {name}"),
                 None => write!(f, "killed by signal {signal}"),
             },
-            Self::OutOfMemory { limit } => write!(f, "killed: out of memory (limit {limit})"),
-            Self::Fenced => f.write_str("killed: a singleton, and its node could not renew its lease"),
+            Self::OutOfMemory { limit } => write!(f, "OOM-killed: out of memory (limit {limit})"),
+            Self::Fenced => f.write_str("fenced: the singleton was killed because its node could not renew its lease"),
             Self::TookPort { port, owner } => {
                 write!(f, "killed, because it had taken port {port}, which belongs to {owner}")
             }

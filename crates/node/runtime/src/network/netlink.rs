@@ -24,7 +24,7 @@ const LOOPBACK: u32 = 1;
 pub(crate) fn set_up(device: u32) -> io::Result<()> {
     // The fields of `ifinfomsg`: family and type, index, flags, and the flags that change.
     let link = [0, device, 1, 1].map(u32::to_ne_bytes).concat();
-    request(NEW_LINK, REQUEST, &link).context("switch a network device on")
+    request(NEW_LINK, REQUEST, &link).context("bring up a network interface")
 }
 
 /// Gives a device an address in a network of 256.

@@ -26,7 +26,7 @@ pub fn read_kernel_file(path: impl AsRef<std::path::Path>) -> io::Result<String>
 impl Entry {
     pub(super) fn read(pid: u32) -> io::Result<Self> {
         Self::parse(&read_kernel_file(format!("/proc/{pid}/stat"))?)
-            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("/proc/{pid}/stat is not as expected")))
+            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, format!("cannot parse /proc/{pid}/stat")))
     }
 
     /// Parses the text of the file. The program's name is in parentheses and may itself contain parentheses and spaces, so fields

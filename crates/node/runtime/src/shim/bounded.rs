@@ -53,7 +53,7 @@ pub(super) fn run_until(command: &mut Command, deadline: Instant) -> i32 {
 /// Returns when `child` has ended, or at `deadline`.
 fn wait(child: &Child, deadline: Instant) -> io::Result<()> {
     let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
-    let pid = pid.ok_or_else(|| io::Error::other("the command's process has no number"))?;
+    let pid = pid.ok_or_else(|| io::Error::other("the child process has no PID"))?;
     let process = pidfd_open(pid, PidfdFlags::empty())?;
     loop {
         let left = deadline.saturating_duration_since(Instant::now());

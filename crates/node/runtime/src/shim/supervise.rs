@@ -43,11 +43,11 @@ async fn supervise(dirs: &ReplicaDir, shim: &[OsString]) -> io::Result<()> {
     let _ = setsid();
     let fail = |message: String| io::Error::other(message);
     let Some(_lock) = RunLock::take(&dirs.lock())? else {
-        return Err(fail("the replica's last run has not ended yet".into()));
+        return Err(fail("the replica's previous run has not exited yet".into()));
     };
     let spec: LaunchSpec = record::read(&dirs.run())
         .map_err(|error| fail(error.to_string()))?
-        .ok_or_else(|| fail(format!("{} is gone", dirs.run().display())))?;
+        .ok_or_else(|| fail(format!("{} not found", dirs.run().display())))?;
     let mut volume_locks = Vec::new();
     for lock in &spec.locks {
         let in_use = || fail(format!("its volumes are in use: another process holds {}", lock.display()));
@@ -58,7 +58,7 @@ async fn supervise(dirs: &ReplicaDir, shim: &[OsString]) -> io::Result<()> {
     let groups = OrphanProcesses::new(&spec.groups);
     let mut fence = spec.fence.map(|until| Fence::new(dirs.fence(), until)).transpose()?;
     if fence.as_mut().is_some_and(Fence::is_expired) {
-        return Err(fail("the node's lease has run out, so a singleton is not started".into()));
+        return Err(fail("cannot start a singleton: the node's lease has expired".into()));
     }
     let (pid, pipe) = spawn(dirs, shim)?;
     let process = Process::of(pid.as_raw_nonzero().get().unsigned_abs())?;
@@ -101,7 +101,7 @@ fn spawn(dirs: &ReplicaDir, shim: &[OsString]) -> io::Result<(Pid, Receiver)> {
         .stderr(input)
         .spawn()?;
     let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
-    let pid = pid.ok_or_else(|| io::Error::other("the program's process has no number"))?;
+    let pid = pid.ok_or_else(|| io::Error::other("the child process has no PID"))?;
     Ok((pid, Receiver::from_owned_fd(output.into())?))
 }
 
@@ -144,7 +144,7 @@ fn outcome(end: ProgramExit) -> Outcome {
         (Some(0), _) => Outcome::Exited { code: 0, left: end.left },
         (Some(code), _) => Outcome::Exited { code, left: None },
         (None, Some(signal)) => Outcome::Signalled { signal },
-        (None, None) => Outcome::Unknown { message: "ended in a way that is neither an exit nor a signal".into() },
+        (None, None) => Outcome::Unknown { message: "terminated without an exit code or signal".into() },
     }
 }
 

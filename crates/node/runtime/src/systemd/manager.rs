@@ -94,7 +94,7 @@ impl SystemdConfig {
     fn spawn(&self, arguments: &[&str], units: &[&str]) {
         let mut command = Command::from(self.command(arguments, units));
         if let Err(error) = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn() {
-            tracing::warn!(%error, "systemctl cannot be run");
+            tracing::warn!(%error, "cannot run systemctl");
         }
     }
 
@@ -135,9 +135,9 @@ impl SystemdConfig {
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum SystemctlError {
-    #[error("systemctl cannot be run: {0}")]
+    #[error("cannot run systemctl: {0}")]
     NotRun(#[source] io::Error),
-    #[error("systemctl {arguments} did not answer within {} s", RESPONSE_TIMEOUT.as_secs())]
+    #[error("systemctl {arguments} timed out after {} s", RESPONSE_TIMEOUT.as_secs())]
     NoResponse { arguments: String },
     #[error("systemctl {arguments}: {message}")]
     Failed { arguments: String, message: String },
@@ -145,6 +145,6 @@ pub enum SystemctlError {
     NotStopped { units: String, seconds: u64 },
     #[error("systemctl showed {found} units instead of {expected}")]
     Incomplete { found: usize, expected: usize },
-    #[error("it does not say its version")]
+    #[error("systemd reported no version")]
     NoVersion,
 }

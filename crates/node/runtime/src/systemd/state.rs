@@ -72,29 +72,29 @@ impl UnitState {
     pub fn outcome(&self, limit: Bytes) -> Outcome {
         let unknown = |message: &str| Outcome::Unknown { message: message.to_owned() };
         if !self.load_error.is_empty() {
-            return Outcome::NotStarted { message: format!("systemd cannot load it: {}", self.load_error) };
+            return Outcome::NotStarted { message: format!("systemd cannot load the unit: {}", self.load_error) };
         }
         match (self.result.as_str(), self.code) {
             ("oom-kill", _) => Outcome::OutOfMemory { limit },
             ("resources", _) => {
-                Outcome::NotStarted { message: "systemd could not set it up; its journal says why".into() }
+                Outcome::NotStarted { message: "systemd could not set up the unit; see the journal".into() }
             }
-            ("timeout", _) => unknown("it did not start or stop in the time that its unit gives it"),
+            ("timeout", _) => unknown("the systemd unit timed out while starting or stopping"),
             ("exit-code", 1) if is_systemd_exit_code(self.status) => {
                 let message = match self.status {
-                    203 => "its program cannot be executed".to_owned(),
-                    status => format!("systemd could not prepare its process (status {status}); its journal says why"),
+                    203 => "systemd cannot execute the command".to_owned(),
+                    status => format!("systemd could not prepare the process (status {status}); see the journal"),
                 };
                 Outcome::NotStarted { message }
             }
             (_, 1) => Outcome::Exited { code: self.status, left: None },
             (_, 2 | 3) => Outcome::Signalled { signal: self.status },
-            _ if !self.was_tried => Outcome::NotStarted { message: "a unit that it requires did not start".into() },
+            _ if !self.was_tried => Outcome::NotStarted { message: "a required systemd unit failed to start".into() },
             _ if !self.condition => {
-                Outcome::NotStarted { message: "a condition of its unit is not met on this node".into() }
+                Outcome::NotStarted { message: "a condition of the systemd unit is not met on this node".into() }
             }
-            ("success" | "", _) => unknown("systemd was told to stop it"),
-            (result, _) => Outcome::Unknown { message: format!("it failed: {result}") },
+            ("success" | "", _) => unknown("stopped through systemd"),
+            (result, _) => Outcome::Unknown { message: format!("the systemd unit failed: {result}") },
         }
     }
 }
@@ -139,7 +139,7 @@ mod tests {
         assert_eq!(ended("success", 2, 15), "killed by SIGTERM");
         assert_eq!(ended("core-dump", 3, 11), "killed by SIGSEGV");
         assert_eq!(ended("oom-kill", 2, 9), "killed: out of memory (limit 64MiB)");
-        assert_eq!(ended("exit-code", 1, 203), "its program cannot be executed");
+        assert_eq!(ended("exit-code", 1, 203), "systemd cannot execute the command");
         assert!(ended("exit-code", 1, 217).contains("status 217"));
         assert_eq!(
             words("LoadState=bad-setting\nLoadError=\nActiveState=inactive"),
@@ -147,7 +147,7 @@ mod tests {
         );
         let inactive =
             "LoadState=loaded\nActiveState=inactive\nResult=success\nConditionResult=no\nConditionTimestampMonotonic=";
-        assert_eq!(words(&format!("{inactive}75")), "a condition of its unit is not met on this node");
-        assert_eq!(words(&format!("{inactive}0")), "a unit that it requires did not start");
+        assert_eq!(words(&format!("{inactive}75")), "a condition of the systemd unit is not met on this node");
+        assert_eq!(words(&format!("{inactive}0")), "a required systemd unit failed to start");
     }
 }

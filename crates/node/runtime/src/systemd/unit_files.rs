@@ -62,7 +62,7 @@ impl SystemdUnits {
     pub fn delete_secrets(&self) {
         let Some(secrets) = &self.secrets else { return };
         if let Err(error) = record::delete(secrets) {
-            tracing::warn!(%error, "secret variables stay");
+            tracing::warn!(%error, "cannot delete the secret environment file");
         }
     }
 
@@ -77,7 +77,7 @@ impl SystemdUnits {
         if let Err(error) = fs::remove_file(&path)
             && error.kind() != io::ErrorKind::NotFound
         {
-            tracing::warn!(%error, "{} stays", path.display());
+            tracing::warn!(%error, "cannot delete {}", path.display());
         }
         if let Some(directory) = path.parent().filter(|directory| *directory != self.manager.unit_dir) {
             // This fails if others have put files into the directory, and these must stay.

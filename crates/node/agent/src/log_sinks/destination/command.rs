@@ -53,7 +53,7 @@ impl CommandSink {
                 let last = output.trim().lines().next_back().unwrap_or_default();
                 Err(failed(format!("{status} {last}").trim_end().to_owned()))
             }
-            _ => Err(failed(format!("did not end within {} seconds", Self::EXIT_TIMEOUT.as_secs()))),
+            _ => Err(failed(format!("timed out after {} seconds", Self::EXIT_TIMEOUT.as_secs()))),
         }
     }
 

@@ -67,7 +67,7 @@ impl HttpSink {
         let mut headers = HeaderMap::new();
         for (name, value) in texts.chain(secrets) {
             let value =
-                value.ok_or_else(|| Failure::new(format!("the value of the header {name} is no plain text")))?;
+                value.ok_or_else(|| Failure::new(format!("invalid value for the header {name}: must be plain text")))?;
             let name = HeaderName::try_from(name).map_err(|error| Failure::new(error.to_string()))?;
             headers.insert(name, value);
         }
@@ -105,7 +105,7 @@ impl HttpSink {
         };
         let request = self.http.client().post(&self.url).headers(self.headers.clone()).body(body);
         let failed = |error: reqwest::Error| match error.is_timeout() {
-            true => Failure::new(format!("{} does not answer in time", self.url)),
+            true => Failure::new(format!("request to {} timed out", self.url)),
             false => Failure::new(format!("{}: {}", self.url, root_cause(&error))),
         };
         let answer = self.network.send(request.timeout(self.request_timeout)).await.map_err(failed)?;
@@ -128,7 +128,7 @@ impl HttpSink {
             }
             _ => {
                 let seconds = pause.and_then(|pause| pause.to_str().ok()?.parse().ok());
-                let reason = format!("{} answers {reason}", self.url);
+                let reason = format!("{} returned {reason}", self.url);
                 Err(Failure { reason, pause: seconds.map(Duration::from_secs) }.into())
             }
         }

@@ -59,7 +59,7 @@ impl SyslogSink {
                 }
             }
         };
-        let late = || Failure::new(format!("{} does not take the lines in time", self.address));
+        let late = || Failure::new(format!("sending to {} timed out", self.address));
         timeout(Self::CONNECTION_TIMEOUT, sent).await.unwrap_or_else(|_| Err(late()))
     }
 
@@ -99,7 +99,7 @@ impl SyslogSink {
 
     async fn send_datagrams(&self, lines: &[LogLine]) -> io::Result<()> {
         let address = tokio::net::lookup_host(&self.address).await?.next();
-        let address = address.ok_or_else(|| io::Error::other("its name has no address"))?;
+        let address = address.ok_or_else(|| io::Error::other("the host name does not resolve"))?;
         let own = if address.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
         let socket = self.network.run(UdpSocket::bind(own)).await?;
         socket.connect(address).await?;

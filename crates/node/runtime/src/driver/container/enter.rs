@@ -41,7 +41,7 @@ pub(super) fn enter(container: &ContainerSpec, dirs: &ReplicaDir, task: &Task) -
 /// Gives this process the file system, the user and the limits of the container's first process. It stays outside of the container's
 /// process namespace, where no program of the container can see it.
 fn join_file_system(dirs: &ReplicaDir) -> io::Result<()> {
-    let gone = || io::Error::other("its container has ended");
+    let gone = || io::Error::other("the container has exited");
     let process = record::read::<Process>(&dirs.root().join(PROCESS)).ok().flatten().ok_or_else(gone)?;
     let pid = process.pid().ok_or_else(gone)?;
     let users = File::open(format!("/proc/{pid}/ns/user"))?;

@@ -129,7 +129,7 @@ impl<'a> NetworkSetup<'a> {
         {
             resolver.serve(udp.into(), tcp.into())?;
         }
-        let pid = Pid::from_raw(i32::from_ne_bytes(pid)).ok_or_else(|| io::Error::other("its hook has failed"))?;
+        let pid = Pid::from_raw(i32::from_ne_bytes(pid)).ok_or_else(|| io::Error::other("the container's network hook failed"))?;
         if self.is_in_user_space {
             self.running =
                 Some(UserNetwork::start(&container.podman.path, pid, Tap::Configured, &self.forwards).await?);
@@ -154,11 +154,11 @@ pub(crate) fn network_hook(directory: &Path, is_local: bool) -> i32 {
 fn call_monitor(directory: &Path, is_local: bool) -> io::Result<()> {
     let state: Value = serde_json::from_reader(io::stdin().lock().take(16 << 20))?;
     let pid = state["pid"].as_i64().and_then(|pid| i32::try_from(pid).ok());
-    let pid = pid.ok_or_else(|| io::Error::other("the runtime has named no process"))?;
+    let pid = pid.ok_or_else(|| io::Error::other("the OCI runtime reported no PID"))?;
     std::env::set_current_dir(directory)?;
     let mut monitor = UnixStream::connect(SOCKET).context("reach the monitor")?;
     let namespace = File::open(format!("/proc/{pid}/ns/net"))?;
-    move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).context("enter its network")?;
+    move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).context("enter the container's network namespace")?;
     if is_local {
         netlink::share_loopback()?
     } else {

@@ -116,7 +116,7 @@ impl Driver for ContainerDriver {
             if podman.is_set_up()
                 && let Err(error) = run().or_else(again).or_else(again)
             {
-                tracing::warn!(replica = %spec.replica, %error, "Podman may keep a part of its container");
+                tracing::warn!(replica = %spec.replica, %error, "cannot remove the container; Podman may keep leftovers");
             }
             let _ = fs::remove_file(record);
         };

@@ -91,7 +91,7 @@ pub(super) fn remove_unused(host: &DriverHost) {
 
 pub(super) fn root(host: &DriverHost, launch: &Launch<'_>) -> Result<Root, StartError> {
     if !launch.account.is_some_and(|account| ContainerIds::ALL.contains(&account.uid)) {
-        return Err(StartError::permanent("a NixOS container needs a user namespace, and so an agent that is root"));
+        return Err(StartError::permanent("a NixOS container needs a user namespace, so the agent must run as root"));
     }
     let closure = built_closure(launch.unit, launch.system)?;
     let root = roots(host).join(closure.base_name());

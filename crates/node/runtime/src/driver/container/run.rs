@@ -138,7 +138,7 @@ async fn await_start(
         }
         tokio::select! {
             event = monitor.next(Some(deadline)) => match event? {
-                MonitorEvent::Deadline => return Err(io::Error::other("Podman has not started it in two minutes")),
+                MonitorEvent::Deadline => return Err(io::Error::other("timed out after two minutes waiting for Podman to start the container")),
                 // A Podman that is interrupted leaves more behind.
                 MonitorEvent::Stop => is_stopped = true,
                 MonitorEvent::Changed | MonitorEvent::Reload(_) => {}
@@ -208,7 +208,7 @@ fn add_variables(
         write(value)?;
         let created =
             run_tool(container.podman.command().args(["secret", "create", &secret]).arg(&path), Podman::TIMEOUT);
-        created.context(format_args!("give it the variable {name}"))?;
+        created.context(format_args!("set the environment variable {name}"))?;
         command.arg(format!("--secret={secret},type=env,target={name}"));
     }
     write(&lines)?;
@@ -232,7 +232,7 @@ fn record_address(container: &ContainerSpec) -> io::Result<()> {
 
 fn read_pid(file: &str) -> io::Result<Pid> {
     let number = fs::read_to_string(file).context(format_args!("read {file}"))?.trim().parse().ok();
-    number.and_then(Pid::from_raw).ok_or_else(|| io::Error::other(format!("Podman has written no process to {file}")))
+    number.and_then(Pid::from_raw).ok_or_else(|| io::Error::other(format!("Podman wrote no PID to {file}")))
 }
 
 /// Opens the container's first process, and records it. Returns `None` if it has ended already.
@@ -267,7 +267,7 @@ impl RunningContainer {
                 break status;
             }
             if self.first.is_some() && self.network.is_some_and(|network| monitor.status(network).is_some()) {
-                return Err(io::Error::other("slirp4netns, which provides its network, has ended"));
+                return Err(io::Error::other("slirp4netns, which provides its network, has exited"));
             }
             tokio::select! {
                 event = monitor.next(self.stop_retry_at) => match event? {

@@ -59,14 +59,14 @@ pub(super) struct Root {
 
 pub(super) fn build_spec(host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError> {
     let podman = Podman::find(&host.dirs)
-        .ok_or_else(|| StartError::retryable("somebody has deleted Podman's directory in memory; restart the agent"))?;
+        .ok_or_else(|| StartError::retryable("Podman's runtime directory was deleted; restart the agent"))?;
     let (mut root, container) = match &launch.unit.run {
         Run::Nixos(_) => (super::nixos::root(host, launch)?, None),
         Run::Container(container) => match container.image {
             Image::Nix { .. } => (closure_root(host, launch, container, &podman)?, Some(&**container)),
             _ => (image_root(host, launch, container)?, Some(&**container)),
         },
-        _ => return Err(StartError::permanent("it is no container")),
+        _ => return Err(StartError::permanent("the unit is not a container")),
     };
     // The whole command is given as the entry point, so that Podman adds nothing of the image's own.
     let program = serde_json::Value::from(root.arguments.drain(..1).collect::<Vec<_>>());

@@ -33,7 +33,7 @@ pub(super) struct BootFiles {
 impl BootFiles {
     pub(super) fn of(host: &DriverHost, unit: &Unit, system: &str) -> Result<Self, StartError> {
         let program =
-            host.program.clone().ok_or_else(|| StartError::permanent("the agent cannot read its own program"))?;
+            host.program.clone().ok_or_else(|| StartError::permanent("the agent cannot read its own executable"))?;
         let mut files = Self {
             kernel: PathBuf::new(),
             initrd: None,
@@ -76,7 +76,7 @@ impl BootFiles {
     }
 
     fn add_image(&mut self, host: &DriverHost, image: NodeImage, container: &Container) -> io::Result<()> {
-        let kernel = host.kernel.clone().ok_or_else(|| io::Error::other("this agent has no kernel for guests"))?;
+        let kernel = host.kernel.clone().ok_or_else(|| io::Error::other("this agent has no guest kernel"))?;
         self.kernel = self.generated_from(host, Source::Copy("kernel", kernel));
         self.initrd = host.initrd.clone().map(|initrd| self.generated_from(host, Source::Copy("initrd", initrd)));
         self.root = Some(self.generated_from(host, Source::Image(image)));
@@ -94,7 +94,7 @@ impl BootFiles {
             let file = only_file(&package_directory(host, package)?)?;
             file.ok_or_else(|| io::Error::other(format!("its {what} is not a single file")))
         };
-        self.kernel = single("kernel", machine.kernel.as_ref().ok_or_else(|| io::Error::other("it has no kernel"))?)?;
+        self.kernel = single("kernel", machine.kernel.as_ref().ok_or_else(|| io::Error::other("the virtual machine has no kernel"))?)?;
         self.initrd = machine.initrd.as_ref().map(|initrd| single("initrd", initrd)).transpose()?;
         if let Some(root) = &machine.root {
             let directory = package_directory(host, root)?;

@@ -50,11 +50,11 @@ pub(super) fn run_task(channel: &GuestChannel, task: &Task) -> io::Result<i32> {
         send(Frame::StdinEof)
     });
     loop {
-        match Frame::read(&mut stream).map_err(|_| io::Error::other("the guest has ended"))? {
+        match Frame::read(&mut stream).map_err(|_| io::Error::other("the guest has exited"))? {
             Frame::Stdout(bytes) => io::stdout().write_all(&bytes).and_then(|()| io::stdout().flush())?,
             Frame::Stderr(bytes) => io::stderr().write_all(&bytes)?,
             Frame::Exit(status) => return Ok(status.into()),
-            _ => return Err(io::Error::other("the guest's answer makes no sense")),
+            _ => return Err(io::Error::other("invalid response from the guest")),
         }
     }
 }
@@ -76,7 +76,7 @@ fn open(channel: &GuestChannel, action: GuestAction) -> io::Result<TcpStream> {
         Frame::Request(request).write(&mut stream)?;
         Frame::read(&mut stream).map(|_| stream)
     });
-    opened.map_err(|_| io::Error::other("the guest does not answer; it must run `guest serve`, see docs/drivers.md"))
+    opened.map_err(|_| io::Error::other("the guest does not respond; it must run `guest serve`, see docs/drivers.md"))
 }
 
 /// Returns the rows and columns of the terminal.

@@ -51,9 +51,9 @@ impl Source {
 /// Makes `file`, unless it is there. After a crash, it is whole or not there.
 pub(super) fn generate(host: &DriverHost, file: &Path, source: &Source) -> io::Result<()> {
     write_atomically(host, file, |draft| match source {
-        Source::Tools(program) => tools_disk(host, program, draft).context("make the disk with Icefield's program"),
+        Source::Tools(program) => tools_disk(host, program, draft).context("create the guest tools disk"),
         Source::Copy(what, from) => fs::copy(&from.path, draft).map(drop).context(format_args!("copy the {what}")),
-        Source::Package(directory) => directory_disk(host, directory, draft, "").context("make a disk of its files"),
+        Source::Package(directory) => directory_disk(host, directory, draft, "").context("create a disk from the package"),
         Source::Image(image) => image_disk(host, image, draft),
     })
 }
@@ -119,7 +119,7 @@ fn image_disk(host: &DriverHost, image: &NodeImage, disk: &Path) -> io::Result<(
     if !is_needed {
         image.unload(&podman);
     }
-    generated.context("make a disk of its image")
+    generated.context("create a disk from the image")
 }
 
 /// Makes a disk with the agent's program and its libraries. `guest` there starts it; [`command`] does the same without a shell.

@@ -49,7 +49,7 @@ pub(super) fn copy_root(hardware: &Hardware) -> io::Result<()> {
     let Some(Disk::Copy(shared)) = hardware.disks.first() else { return Ok(()) };
     let mut copy = Command::new("cp");
     copy.env_clear().env("PATH", &hardware.path).args(["--reflink=auto", "--sparse=always", "--no-preserve=mode"]);
-    run_tool_on(".".as_ref(), copy.arg(shared).arg(ROOT_COPY), COPY_TIMEOUT).context("copy its root")
+    run_tool_on(".".as_ref(), copy.arg(shared).arg(ROOT_COPY), COPY_TIMEOUT).context("copy the root disk")
 }
 
 /// True if Firecracker accepts requests.
@@ -110,5 +110,5 @@ async fn put(path: &str, body: Value) -> io::Result<()> {
     }
     let fault = serde_json::from_slice::<Value>(&body).ok();
     let reason = fault.as_ref().and_then(|fault| fault["fault_message"].as_str()).unwrap_or(status.as_str());
-    Err(io::Error::other(format!("Firecracker refuses {path}: {reason}")))
+    Err(io::Error::other(format!("Firecracker rejected {path}: {reason}")))
 }

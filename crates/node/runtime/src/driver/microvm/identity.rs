@@ -51,7 +51,7 @@ pub(super) fn archive(texts: &[(&str, &[u8])], files: &BTreeMap<String, PathBuf>
         archive.append_data(&mut header, name, content)?;
         match archive.get_ref().len() < MAX_IDENTITY_BYTES - 4_096 {
             true => Ok(()),
-            false => Err(io::Error::other(format!("its files have more than {} MiB", MAX_IDENTITY_BYTES >> 20))),
+            false => Err(io::Error::other(format!("the replica's files exceed {} MiB", MAX_IDENTITY_BYTES >> 20))),
         }
     };
     texts.iter().try_for_each(|(name, text)| add(name, 0o600, text))?;

@@ -122,9 +122,9 @@ impl Qmp {
             let mut line = Vec::new();
             self.0.by_ref().take(1 << 20).read_until(b'\n', &mut line)?;
             // The greeting and events come in between.
-            let mut message: Value = serde_json::from_slice(&line).context("read the answer of QEMU")?;
+            let mut message: Value = serde_json::from_slice(&line).context("read QEMU's response")?;
             if let Some(error) = message.get("error") {
-                return Err(io::Error::other(format!("QEMU refuses {command}: {}", error["desc"])));
+                return Err(io::Error::other(format!("QEMU rejected {command}: {}", error["desc"])));
             }
             if let Some(result) = message.get_mut("return") {
                 return Ok(result.take());

@@ -75,7 +75,7 @@ async fn start_qemu(monitor: &mut Monitor, machine: &VmSpec, identity: &Identity
         let event = monitor.next(Some(Instant::now() + Duration::from_millis(2))).await?;
         if event == MonitorEvent::Stop || Instant::now() > deadline {
             return Err(io::Error::other(format!(
-                "QEMU has not resumed its snapshot: {}",
+                "QEMU failed to restore the snapshot: {}",
                 monitor.console.last_line()
             )));
         }
@@ -94,7 +94,7 @@ async fn start_firecracker(
     while !firecracker::is_listening().await {
         let event = monitor.next(Some(Instant::now() + Duration::from_millis(1))).await?;
         if event == MonitorEvent::Stop || monitor.status(vmm).is_some() || Instant::now() > deadline {
-            return Err(io::Error::other(format!("Firecracker does not start: {}", monitor.console.last_line())));
+            return Err(io::Error::other(format!("Firecracker failed to start: {}", monitor.console.last_line())));
         }
     }
     let network = UserNetwork::start(&machine.hardware.path, vmm, Tap::Bridged, &machine.forwards).await?;
@@ -113,7 +113,7 @@ fn create_volume(path: &str, directory: &Path, size: Bytes) -> io::Result<()> {
     if fs::read_dir(directory)?.flatten().any(|entry| entry.file_name() != "lost+found") {
         // An empty disk beside them would look like lost data.
         return Err(io::Error::other(
-            "it has files, and a virtual machine needs a disk; export them, and copy them in",
+            "the volume holds files, but a virtual machine needs a disk image; export them, and copy them in",
         ));
     }
     File::create_new(&draft)?.set_len(size.get())?;
@@ -170,11 +170,11 @@ impl RunningMachine {
                 return self.outcome(monitor, status);
             }
             if self.network.is_some_and(|network| monitor.status(network).is_some()) {
-                return Err(io::Error::other("slirp4netns, which provides its network, has ended"));
+                return Err(io::Error::other("slirp4netns, which provides its network, has exited"));
             }
             match monitor.next(deadline).await? {
                 MonitorEvent::Changed => continue,
-                MonitorEvent::Stop if !self.is_ready => return Err(io::Error::other("it was stopped while it booted")),
+                MonitorEvent::Stop if !self.is_ready => return Err(io::Error::other("stopped while booting")),
                 MonitorEvent::Deadline if !self.is_ready => return Err(self.boot_timeout_error(monitor)),
                 MonitorEvent::Reload(_) if !self.is_ready => continue,
                 MonitorEvent::Stop => {
@@ -221,8 +221,8 @@ impl RunningMachine {
     fn boot_timeout_error(&self, monitor: &Monitor) -> io::Error {
         let sign = self.machine.ready.as_ref().map(|text| format!(" ({text:?} on its console)")).unwrap_or_default();
         let last = match monitor.console.last_line() {
-            line if line.is_empty() => "it has written nothing".to_owned(),
-            line => format!("its last line: {line}"),
+            line if line.is_empty() => "no console output".to_owned(),
+            line => format!("last console line: {line}"),
         };
         io::Error::other(format!("the guest is not ready after {}{sign}; {last}", self.machine.boot_timeout))
     }
@@ -230,16 +230,16 @@ impl RunningMachine {
     fn outcome(&self, monitor: &Monitor, status: WaitStatus) -> io::Result<Outcome> {
         let last = monitor.console.last_line();
         let message = match (monitor.console.panic(), status.exit_status()) {
-            (Some(reason), _) => format!("the guest's kernel has panicked: {reason}"),
+            (Some(reason), _) => format!("guest kernel panic: {reason}"),
             (None, None) => return Ok(Outcome::Signalled { signal: status.terminating_signal().unwrap_or_default() }),
             (None, Some(0)) if !self.is_ready && last.is_empty() => {
-                "the guest has ended before it was ready, without a word; it may need more memory".to_owned()
+                "the guest exited before it was ready, without console output; it may need more memory".to_owned()
             }
             (None, Some(0)) if !self.is_ready => {
-                format!("the guest has ended before it was ready; its last line: {last}")
+                format!("the guest exited before it was ready; last console line: {last}")
             }
             (None, Some(0)) if self.machine.ready.is_some() => return Ok(Outcome::Exited { code: 0, left: None }),
-            (None, Some(0)) => "the guest has ended, without a word about its program".to_owned(),
+            (None, Some(0)) => "the guest exited without reporting an exit status".to_owned(),
             (None, Some(_)) => format!("the virtual machine has failed: {last}"),
         };
         Err(io::Error::other(message))

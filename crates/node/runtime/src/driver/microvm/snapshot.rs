@@ -60,7 +60,7 @@ fn await_init(qemu: &mut Child, limit: Duration) -> io::Result<()> {
     });
     receiver
         .recv_timeout(limit)
-        .map_err(|_| io::Error::other("the guest does not boot; without snapshot, its log says why"))
+        .map_err(|_| io::Error::other("the guest failed to boot; disable snapshot to see the reason in its log"))
 }
 
 fn save(draft: &Path, limit: Duration) -> io::Result<()> {

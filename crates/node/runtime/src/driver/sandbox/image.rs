@@ -191,7 +191,7 @@ fn unload(podman: &Podman, name: &str) {
     // This fails while a container uses the image. It is tried again later.
     match run_tool(podman.command().args(["rmi", "--ignore", &tag(name)]), Podman::TIMEOUT) {
         Ok(()) => drop(fs::remove_file(podman.directory.join("images").join(name))),
-        Err(error) => tracing::debug!(%error, name, "an image stays for now"),
+        Err(error) => tracing::debug!(%error, name, "cannot remove an image; will retry"),
     }
 }
 
@@ -208,7 +208,7 @@ impl ImageSettings {
         };
         let arguments = [entrypoint, command].concat();
         match arguments.is_empty() {
-            true => Err(StartError::permanent("its image names no program; give container() a command")),
+            true => Err(StartError::permanent("the image has no entrypoint or command; give container() a command")),
             false => Ok(arguments),
         }
     }

@@ -66,7 +66,7 @@ pub(super) fn build_spec(
 /// Reads the settings that a driver gave to [`build_spec`].
 pub(super) fn settings<T: DeserializeOwned>(spec: &LaunchSpec) -> io::Result<T> {
     let sandbox = spec.sandbox.as_ref().ok_or_else(|| io::Error::other("the replica has no sandbox"))?;
-    T::deserialize(&sandbox.settings).context("read the order of its run")
+    T::deserialize(&sandbox.settings).context("read the launch spec")
 }
 
 /// Returns the numbers that the ports of a replica have for its program. `on_node` are those that they have on the node.
@@ -93,7 +93,7 @@ pub(super) fn host_name(launch: &Launch<'_>) -> String {
 
 /// Returns the directory of a package on this node.
 pub(super) fn package_directory(host: &DriverHost, package: &Package) -> io::Result<PathBuf> {
-    let stored = package.stored().ok_or_else(|| io::Error::other("its files are not in the cluster"))?;
+    let stored = package.stored().ok_or_else(|| io::Error::other("the package has not been uploaded to the cluster"))?;
     Ok(host.dirs.packages().path(stored.base_name()))
 }
 
@@ -101,7 +101,7 @@ pub(super) fn package_directory(host: &DriverHost, package: &Package) -> io::Res
 pub(super) fn regular_file(path: PathBuf) -> io::Result<PathBuf> {
     match path.symlink_metadata().context(format_args!("read {}", path.display()))?.is_file() {
         true => Ok(path),
-        false => Err(io::Error::other(format!("{} is no regular file", path.display()))),
+        false => Err(io::Error::other(format!("{} is not a regular file", path.display()))),
     }
 }
 

@@ -90,7 +90,7 @@ impl Podman {
         let Some(podman) = Self::find(dirs) else { return };
         let removed = run_tool(podman.command().args(["rm", "--all", "--force", "--time=0"]), Self::TIMEOUT);
         if let Err(error) = removed.and_then(|()| podman.delete_directory()) {
-            tracing::warn!(%error, "the images in {} stay", podman.directory.display());
+            tracing::warn!(%error, "cannot delete the images in {}", podman.directory.display());
         }
         podman.remove_memory();
     }
@@ -107,7 +107,7 @@ impl Podman {
                 .recursive(true)
                 .mode(0o700)
                 .create(directory)
-                .context(format_args!("make {}", directory.display()))?;
+                .context(format_args!("create {}", directory.display()))?;
         }
         fs::create_dir(self.directory.join("empty"))?;
         for name in CONTAINER_STATE_DIRS {
@@ -190,7 +190,7 @@ fn memory_directory(dirs: &DataDir) -> io::Result<PathBuf> {
         .find(|directory| DirBuilder::new().mode(0o700).create(directory).is_ok());
     made.ok_or_else(|| {
         io::Error::other(format!(
-            "neither {} is a file system in memory that this agent may write to",
+            "neither {} is a writable tmpfs",
             IN_MEMORY.join(" nor ")
         ))
     })

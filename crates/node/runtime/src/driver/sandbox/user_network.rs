@@ -53,7 +53,7 @@ impl Forward {
         match self.from.ip() {
             IpAddr::V4(address) => Ok(address),
             IpAddr::V6(address) => {
-                Err(io::Error::other(format!("ports of {address} cannot be forwarded to it: that needs IPv4")))
+                Err(io::Error::other(format!("cannot forward ports from {address}: user-mode networking needs IPv4")))
             }
         }
     }
@@ -75,7 +75,7 @@ pub(crate) fn forwards(launch: &Launch<'_>) -> Vec<Forward> {
 
 /// Looks up the node's address, and makes it that of `forwards`. It blocks if the node is known by a host name.
 pub(crate) fn listening_address(node: &str, forwards: &mut [Forward]) -> io::Result<IpAddr> {
-    let found = (node, 0).to_socket_addrs().context(format_args!("look up {node}"))?;
+    let found = (node, 0).to_socket_addrs().context(format_args!("resolve {node}"))?;
     let address = found.map(|found| found.ip()).min_by_key(IpAddr::is_ipv6);
     let address = address.ok_or_else(|| io::Error::other(format!("{node} has no address")))?;
     forwards.iter_mut().for_each(|forward| forward.from.set_ip(address));
@@ -113,15 +113,15 @@ impl UserNetwork {
         command.arg(format!("{namespaces}/net")).arg("tap0");
         let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn();
         let mut child =
-            child.context("start slirp4netns, which gives it a network (Debian: apt install slirp4netns)")?;
+            child.context("start slirp4netns for user-mode networking (Debian: apt install slirp4netns)")?;
         let started = tokio::time::Instant::now();
         // It answers only when the device is ready.
         while request(&json!({"execute": "list_hostfwd"})).await.is_err() {
             if started.elapsed() > TIMEOUT || child.try_wait()?.is_some() {
                 let _ = child.kill();
                 let errors = io::read_to_string(child.stderr.take().ok_or(io::ErrorKind::BrokenPipe)?)?;
-                let reason = errors.lines().find(|line| !line.starts_with("WARNING")).unwrap_or("it does not answer");
-                return Err(io::Error::other(format!("slirp4netns cannot give it a network: {reason}")));
+                let reason = errors.lines().find(|line| !line.starts_with("WARNING")).unwrap_or("timed out");
+                return Err(io::Error::other(format!("slirp4netns cannot set up the network: {reason}")));
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -134,7 +134,7 @@ impl UserNetwork {
                 "guest_port": forward.to,
             });
             if request(&json!({"execute": "add_hostfwd", "arguments": arguments})).await?.get("error").is_some() {
-                let hint = if forward.from.port() < 1024 { ", or needs a privilege" } else { "" };
+                let hint = if forward.from.port() < 1024 { ", or is a privileged port" } else { "" };
                 return Err(io::Error::other(format!("cannot listen on {}: it is in use{hint}", forward.from)));
             }
         }
