@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use icefield_cgroup::Groups;
+use icefield_cgroup::Cgroups;
 use icefield_dns::DnsServer;
 use icefield_runtime::accounts::Accounts;
 use icefield_runtime::data::{DataDir, access};
@@ -99,7 +99,7 @@ impl Agent {
         let launcher = Launcher {
             dirs: dirs.clone(),
             drivers: Arc::new(Drivers::new(host)),
-            groups: Groups::detect(&instance),
+            groups: Cgroups::detect(&instance),
             accounts: Accounts::open(config.users.clone(), &dirs),
             log: config.log,
             secrets_on_disk: config.secrets_on_disk,

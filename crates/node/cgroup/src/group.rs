@@ -12,14 +12,14 @@ use super::tasks::task_limit;
 
 /// The cgroups that an agent can create for its replicas.
 #[derive(Debug)]
-pub struct Groups {
+pub struct Cgroups {
     unified: Option<PathBuf>,
     memory: Option<PathBuf>,
     cpu: Option<PathBuf>,
     missing: Option<String>,
 }
 
-impl Groups {
+impl Cgroups {
     /// Finds out which groups can be created here. `instance` distinguishes this agent from others on the machine.
     pub fn detect(instance: &str) -> Self {
         let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
@@ -251,7 +251,7 @@ mod tests {
     fn version_2_hands_its_controllers_down() {
         let own = fake("cpuset cpu io memory pids\n");
         let groups =
-            Groups::within(OwnCgroups { unified: Some(own.path().into()), ..OwnCgroups::default() }, "n1-0123456789");
+            Cgroups::within(OwnCgroups { unified: Some(own.path().into()), ..OwnCgroups::default() }, "n1-0123456789");
         assert_eq!(groups.missing(), None);
         let made = groups.create("web-3", Cpu::from_millis(500), Bytes::new(1 << 20)).unwrap();
         let group = own.path().join("icefield/n1-0123456789/web-3");
@@ -281,18 +281,18 @@ mod tests {
 
     #[test]
     fn what_is_not_possible_is_said() {
-        let nothing = Groups::within(OwnCgroups::default(), "n");
+        let nothing = Cgroups::within(OwnCgroups::default(), "n");
         let reason =
             "memory and CPU limits are not enforced: there is no memory controller, there is no cpu controller";
         assert_eq!(nothing.missing(), Some(reason));
         assert_eq!(nothing.create("web-3", Cpu::default(), Bytes::default()).unwrap(), Vec::<PathBuf>::new());
 
         let own = fake("hugetlb\n");
-        let bare = Groups::within(OwnCgroups { unified: Some(own.path().into()), ..OwnCgroups::default() }, "n");
+        let bare = Cgroups::within(OwnCgroups { unified: Some(own.path().into()), ..OwnCgroups::default() }, "n");
         assert!(bare.missing().is_some_and(|why| why.contains("has no memory and cpu controllers")));
 
         let memory = tempfile::tempdir().unwrap();
-        let half = Groups::within(OwnCgroups { memory: Some(memory.path().into()), ..OwnCgroups::default() }, "n");
+        let half = Cgroups::within(OwnCgroups { memory: Some(memory.path().into()), ..OwnCgroups::default() }, "n");
         assert_eq!(half.missing(), Some("CPU limits are not enforced: there is no cpu controller"));
     }
 }

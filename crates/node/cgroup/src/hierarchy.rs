@@ -94,7 +94,7 @@ fn group_of<'a>(groups: &'a str, controller: &str) -> Option<&'a str> {
 /// Returns the directory of `group`, if the mount shows it: a mount may show only the part of the hierarchy below `root`.
 fn own_directory(mount: &CgroupMount<'_>, group: &str) -> Option<PathBuf> {
     let within = Path::new(group).strip_prefix(mount.root).ok()?;
-    // An agent that has moved into a group of its own (see `Groups`) counts as a member of the group above.
+    // An agent that has moved into a group of its own (see `Cgroups`) counts as a member of the group above.
     let mut directory = PathBuf::from(&mount.point);
     directory.extend(within.components().take_while(|part| part.as_os_str() != DIRECTORY));
     Some(directory)

@@ -12,7 +12,7 @@ mod runtime;
 mod setting;
 mod tasks;
 
-pub use group::Groups;
+pub use group::Cgroups;
 pub use hierarchy::groups_of;
 pub use orphans::{OrphanProcesses};
 pub use oom::{without_group_oom, last_killed, oom_kills};

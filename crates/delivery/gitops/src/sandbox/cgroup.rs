@@ -4,7 +4,7 @@ use std::fs;
 use std::io;
 use std::path::PathBuf;
 
-use icefield_cgroup::{Groups, oom_kills};
+use icefield_cgroup::{Cgroups, oom_kills};
 use icefield_spec::{Bytes, Cpu};
 
 /// The groups of one build; none if this process may create none. They are removed when this value is dropped.
@@ -15,7 +15,7 @@ impl BuildCgroup {
     pub(super) fn around(first: i32, memory: Bytes) -> io::Result<Self> {
         // The margin lets the watchdog end most builds first, and with all their processes at once.
         let limit = Bytes::new(memory.get().saturating_add(memory.get() / 8));
-        let group = Self(Groups::detect("git").create(&format!("build-{first}"), Cpu::from_millis(100), limit)?);
+        let group = Self(Cgroups::detect("git").create(&format!("build-{first}"), Cpu::from_millis(100), limit)?);
         let children = fs::read_to_string(format!("/proc/{first}/task/{first}/children"))?;
         for process in children.split_whitespace().chain([first.to_string().as_str()]) {
             group.0.iter().try_for_each(|directory| fs::write(directory.join("cgroup.procs"), process))?;
@@ -31,6 +31,6 @@ impl BuildCgroup {
 
 impl Drop for BuildCgroup {
     fn drop(&mut self) {
-        Groups::remove(&self.0);
+        Cgroups::remove(&self.0);
     }
 }

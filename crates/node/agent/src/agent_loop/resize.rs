@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use icefield_api::Heartbeat;
-use icefield_cgroup::Groups;
+use icefield_cgroup::Cgroups;
 use icefield_plan::ReplicaId;
 use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::launch::LaunchSpec;
@@ -78,7 +78,7 @@ impl AgentLoop {
 }
 
 /// Changes the limits of a run, and then its record. An agent that ends in between leaves the next one to do both again.
-fn resize(run: &mut Run, groups: &Groups, from: Size, to: Size) -> std::io::Result<()> {
+fn resize(run: &mut Run, groups: &Cgroups, from: Size, to: Size) -> std::io::Result<()> {
     let mut spec = LaunchSpec { memory: to.memory, size: Some(to), ..LaunchSpec::clone(&run.spec) };
     let overhead = spec.sandbox.as_ref().map_or(0, |sandbox| sandbox.overhead.get());
     groups.resize(&spec.groups, to.cpu, Bytes::new(to.memory.get().saturating_add(overhead)))?;

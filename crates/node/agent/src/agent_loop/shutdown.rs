@@ -1,6 +1,6 @@
 //! The part of the agent's loop that ends the agent, with its replicas or without them.
 
-use icefield_cgroup::Groups;
+use icefield_cgroup::Cgroups;
 use icefield_runtime::data::private;
 use icefield_runtime::driver::shut_down_drivers;
 
@@ -15,7 +15,7 @@ impl AgentLoop {
         self.publish_state(link);
         link.send_leaving().await;
         for (_, run) in self.runs.iter() {
-            Groups::remove(&run.spec.groups);
+            Cgroups::remove(&run.spec.groups);
             if let Some(units) = &run.spec.units {
                 units.uninstall();
             }

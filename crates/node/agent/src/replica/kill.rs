@@ -1,7 +1,7 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use icefield_cgroup::{Groups, OrphanProcesses};
+use icefield_cgroup::{Cgroups, OrphanProcesses};
 use icefield_plan::ReplicaId;
 use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::data::{DataDir, ReplicaDir, private};
@@ -127,7 +127,7 @@ impl KilledReplica {
         if left > 0 {
             return None;
         }
-        Groups::remove(groups);
+        Cgroups::remove(groups);
         if let Err(error) = record::delete(&self.dirs.run()) {
             tracing::warn!(replica = %self.id, %error, "cannot delete the launch spec of the last run");
         }

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use icefield_api::{TraceParent};
-use icefield_cgroup::{Groups};
+use icefield_cgroup::{Cgroups};
 use icefield_fs::untrusted::{remove_tree};
 use icefield_plan::{NodeConfig, PlannedReplica, ReplicaId};
 use icefield_runtime::accounts::{Accounts};
@@ -53,7 +53,7 @@ pub(crate) struct RunParameters {
 pub(crate) struct Launcher {
     pub(crate) dirs: DataDir,
     pub(crate) drivers: Arc<Drivers>,
-    pub(crate) groups: Groups,
+    pub(crate) groups: Cgroups,
     pub(crate) accounts: Accounts,
     pub(crate) log: LogLimits,
     /// True if secrets may be kept on disk when there is no file system in memory.
@@ -288,7 +288,7 @@ impl Launcher {
     /// Deletes everything that a replica leaves, except its volumes and the output of a job's last attempts.
     pub(crate) fn remove(&self, id: &ReplicaId, spec: Option<&LaunchSpec>) {
         if let Some(spec) = spec {
-            Groups::remove(&spec.groups);
+            Cgroups::remove(&spec.groups);
             if let Some(units) = &spec.units {
                 units.uninstall();
             }
