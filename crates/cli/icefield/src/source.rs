@@ -142,7 +142,7 @@ impl Source {
     pub(crate) fn load(&self) -> Result<Evaluated, CommandError> {
         self.evaluate()?.map_err(|mistakes| {
             output::print_to_stderr(&format!("{}\n", mistakes.text.trim_end()));
-            let many = if mistakes.count == 1 { "one error" } else { "mistakes" };
+            let many = if mistakes.count == 1 { "one error" } else { "errors" };
             let number = if mistakes.count == 1 { String::new() } else { format!("{} ", mistakes.count) };
             CommandError::new(format!("{} has {number}{many}", self.path.display()))
         })

@@ -12,7 +12,7 @@ use crate::args::ClusterArgs;
 use crate::builders::BuildersArgs;
 use crate::building::BuildOptions;
 use crate::command_error::CommandError;
-use crate::followed::RolloutScope;
+use crate::rollout_scope::RolloutScope;
 use crate::paint::style;
 use crate::platform::{Delegation, Intent, Platform};
 use crate::progress::{Progress, progress};

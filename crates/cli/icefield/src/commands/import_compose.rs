@@ -55,7 +55,7 @@ fn directory_of(file: &Path) -> Result<PathBuf, CommandError> {
 fn read_small(path: &Path) -> io::Result<String> {
     let found = fs::metadata(path)?;
     if !found.is_file() || found.len() > MAX_FILE_SIZE as u64 {
-        return Err(io::Error::other(format!("it is not a plain file of at most {MAX_FILE_SIZE} bytes")));
+        return Err(io::Error::other(format!("not a regular file of at most {MAX_FILE_SIZE} bytes")));
     }
     io::read_to_string(fs::File::open(path)?.take(MAX_FILE_SIZE as u64))
 }

@@ -12,7 +12,7 @@ use crate::builders::BuildersArgs;
 use crate::building::BuildOptions;
 use crate::command_error::CommandError;
 use crate::commands::apply::{send_packages, existing_failure};
-use crate::followed::RolloutScope;
+use crate::rollout_scope::RolloutScope;
 use crate::platform::{Delegation, Intent};
 use crate::saved_plan::SavedPlan;
 use crate::source::{Evaluated, Source};

@@ -206,7 +206,7 @@ fn extras(
     };
     icefield_server::Extras {
         pages: icefield_dashboard::pages(),
-        evaluator: Some(crate::dropped_files::evaluate),
+        evaluator: Some(crate::uploaded_files::evaluate),
         authorities: connect::ca_bundle_path(),
         alert_programs: programs(alert_programs),
         dns_programs: programs(dns_programs),

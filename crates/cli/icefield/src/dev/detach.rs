@@ -18,7 +18,7 @@ use crate::building::build_services;
 use crate::command_error::CommandError;
 use crate::commands::apply::follow;
 use crate::commands::dashboard;
-use crate::followed::RolloutScope;
+use crate::rollout_scope::RolloutScope;
 use crate::open_files::keep_open_files;
 use crate::render::LiveText;
 use crate::{connect, output};

@@ -13,7 +13,7 @@ use crate::command_error::CommandError;
 use crate::commands::git::check_programs;
 use crate::environment::variable;
 use crate::home::home;
-use crate::own_files::private_directory;
+use crate::private_files::private_directory;
 use crate::source::ROOT_FILE;
 use crate::ssh_keys::read_ssh_keys;
 

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 
 use super::git::RunningGit;
 use crate::command_error::CommandError;
-use crate::own_files::{private_directory, read_private};
+use crate::private_files::{private_directory, read_private};
 
 /// The name of the file with the list of running processes.
 const RUNNING: &str = "dev.json";

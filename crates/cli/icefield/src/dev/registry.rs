@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::layout::{Layout, Running, write_json};
 use crate::command_error::CommandError;
 use crate::home::home;
-use crate::own_files::{existing_directory, private_directory, read_private};
+use crate::private_files::{existing_directory, private_directory, read_private};
 
 /// The list of this user's dev clusters, which lets commands find them by themselves.
 #[derive(Debug)]

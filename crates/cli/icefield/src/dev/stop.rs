@@ -7,7 +7,7 @@ use super::layout::Layout;
 use super::registry::Registry;
 use crate::command_error::CommandError;
 use crate::output;
-use crate::own_files::existing_directory;
+use crate::private_files::existing_directory;
 
 /// The longest time for a cluster to end.
 const TIMEOUT: Timespec = Timespec { tv_sec: 30, tv_nsec: 0 };

@@ -12,7 +12,7 @@ use super::rollout::{Waiting, addresses, withdrawal};
 use super::{BuildSettings, Pipeline};
 use crate::command_error::CommandError;
 use crate::commands::logs::{self, LogsArgs};
-use crate::followed::RolloutScope;
+use crate::rollout_scope::RolloutScope;
 use crate::wanted::applied_spec;
 use crate::{connect, output, render};
 

@@ -15,7 +15,7 @@ use super::Pipeline;
 use crate::command_error::CommandError;
 use crate::commands::apply::{FAILED, shortened};
 use crate::dev::websites;
-use crate::followed::RolloutScope;
+use crate::rollout_scope::RolloutScope;
 use crate::progress::{Progress, service_progress};
 use crate::status_follower::StatusFollower;
 use crate::{connect, render};

@@ -46,7 +46,7 @@ pub(crate) fn system_changes(changes: &[SystemChange]) -> String {
 
 /// Returns a line for each of a base's last rollouts.
 pub(crate) fn base_history(history: &BaseHistory) -> String {
-    let mut table = Table::new(["STARTED", "TOOK", "FROM", "TO", "OUTCOME", "WHY"]);
+    let mut table = Table::new(["STARTED", "DURATION", "FROM", "TO", "OUTCOME", "REASON"]);
     let short = |revision: &Revision| history.systems.get(revision).map_or_else(|| revision.short(), StorePath::short);
     for entry in &history.rollouts {
         table.row([
@@ -66,7 +66,7 @@ pub(crate) fn node_history(history: &NodeHistory) -> String {
     if history.entries.is_empty() {
         return format!("node {} has no system history yet\n", history.node);
     }
-    let mut table = Table::new(["WHEN", "GENERATION", "SYSTEM", "OUTCOME", "WHY"]);
+    let mut table = Table::new(["WHEN", "GENERATION", "SYSTEM", "OUTCOME", "REASON"]);
     for entry in &history.entries {
         let outcome = match entry.outcome {
             SystemState::Active => style(entry.outcome).green(),

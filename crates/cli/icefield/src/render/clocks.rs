@@ -43,7 +43,7 @@ pub(crate) fn clocks(nodes: &[NodeStatus], all: &[Condition]) -> String {
 pub(crate) fn schedule(schedule: &Schedule) -> String {
     const MAX_SHOWN: usize = 30;
     let mut table =
-        Table::new(["FLOW", "ROUTE", "EVERY", "OPENS AT", "ARRIVES WITHIN", "VLAN", "PRIORITY", "TO", "NOTE"]);
+        Table::new(["FLOW", "ROUTE", "PERIOD", "OPENS AT", "ARRIVES WITHIN", "VLAN", "PRIORITY", "TO", "NOTE"]);
     for ScheduledFlow { declared, vlan, priority, addresses, launch, latency, hops } in
         schedule.flows.iter().take(MAX_SHOWN)
     {

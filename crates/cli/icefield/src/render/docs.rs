@@ -19,12 +19,12 @@ pub(crate) fn docs_function(function: &FunctionDoc) -> String {
     let mut text = format!("{}\n\n{}\n", style(function.signature()).bold(), function.summary);
     if !function.parameters.is_empty() {
         text.push('\n');
-        let mut table = Table::new(["ARGUMENT", "TAKES", "DEFAULT", "MEANING"]);
+        let mut table = Table::new(["ARGUMENT", "EXAMPLE", "DEFAULT", "DESCRIPTION"]);
         for parameter in function.parameters {
             table.row([
                 parameter.name.to_owned(),
                 parameter.kind.to_owned(),
-                parameter.default.unwrap_or("needed").to_owned(),
+                parameter.default.unwrap_or("required").to_owned(),
                 parameter.summary.to_owned(),
             ]);
         }
@@ -52,7 +52,7 @@ pub(crate) fn docs_markdown(docs: &[FunctionDoc]) -> String {
         if !function.parameters.is_empty() {
             text.push_str("| argument | takes | default | meaning |\n|---|---|---|---|\n");
             for parameter in function.parameters {
-                let default = parameter.default.map_or("needed".to_owned(), |default| format!("`{}`", cell(default)));
+                let default = parameter.default.map_or("required".to_owned(), |default| format!("`{}`", cell(default)));
                 let _ = writeln!(
                     text,
                     "| `{}` | {} | {default} | {} |",

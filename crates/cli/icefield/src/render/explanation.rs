@@ -33,7 +33,7 @@ pub fn explanation(answer: &ServiceExplanation, option: &str) -> String {
 
 /// Returns a line for each of many replicas.
 fn overview(replicas: &[&ExplainedReplica]) -> String {
-    let mut table = Table::new(["REPLICA", "NODE", "POINTS", "NEXT BEST", "WITH", "REASON"]);
+    let mut table = Table::new(["REPLICA", "NODE", "SCORE", "NEXT BEST", "WITH", "REASON"]);
     for ExplainedReplica { decided, lost, explanation } in replicas {
         let next = explanation.alternatives.first();
         let node = explanation.assignment.as_ref().map(|assignment| assignment.node.as_str()).unwrap_or_default();
@@ -80,7 +80,7 @@ fn comparison(node: &str, explanation: &Explanation) -> String {
         cells.into_iter().zip(&nodes).map(|(cell, (name, _))| format!("{cell:>0$}", name.len().max(8))).collect()
     };
     let mut table = Table::with_headings(
-        std::iter::once("POINTS".to_owned())
+        std::iter::once("SCORE".to_owned())
             .chain(aligned(nodes.iter().map(|(name, _)| (*name).to_owned()).collect()))
             .chain(["FACT".to_owned()]),
     );

@@ -38,7 +38,7 @@ pub(crate) fn repositories(repositories: &BTreeMap<RepositoryName, Repository>) 
 
 /// Returns a line for each followed branch, and below them what is wrong with each.
 pub(crate) fn gitops_sources(sources: &[GitopsStatus]) -> String {
-    let mut table = Table::new(["STACK", "FOLLOWS", "BRANCH", "APPLIED", "STATE", "CHECKED"]);
+    let mut table = Table::new(["STACK", "SOURCE", "BRANCH", "APPLIED", "STATE", "CHECKED"]);
     let mut details = String::new();
     for GitopsStatus { stack, source, report, .. } in sources {
         let name = stack.as_ref().map_or_else(|| "(fleet)".into(), ToString::to_string);

@@ -11,7 +11,7 @@ pub(crate) fn jobs(jobs: &[JobStatus]) -> String {
     if jobs.is_empty() {
         return String::new();
     }
-    let mut table = Table::new(["JOB", "STATE", "RUN", "NAMESPACE", "REVISION", "ENDED", "NEXT", "NOTE"]);
+    let mut table = Table::new(["JOB", "STATE", "RUN", "NAMESPACE", "REVISION", "FINISHED", "NEXT", "NOTE"]);
     for job in jobs {
         let last = job.run.as_ref().or(job.last.as_ref());
         let note = job.message.clone().or_else(|| last.map(|run| run.message.clone()));
@@ -31,7 +31,7 @@ pub(crate) fn jobs(jobs: &[JobStatus]) -> String {
 
 /// Returns a line for each attempt of each run, newest first.
 pub(crate) fn job_runs<'a>(runs: impl Iterator<Item = &'a JobRun>) -> String {
-    let mut table = Table::new(["RUN", "CAUSE", "REVISION", "STATE", "ATTEMPT", "NODE", "BEGAN", "TOOK", "NOTE"]);
+    let mut table = Table::new(["RUN", "CAUSE", "REVISION", "STATE", "ATTEMPT", "NODE", "STARTED", "DURATION", "NOTE"]);
     for run in runs {
         let cells = |attempt: Option<&JobAttempt>, first: bool| {
             let of_run = |text: String| if first { text } else { String::new() };

@@ -73,7 +73,7 @@ fn moves(proposal: &RebalanceProposal) -> String {
     if changes.is_empty() {
         return format!("No better placement was found. The current one costs {before:.2} points.\n");
     }
-    let mut table = Table::new(["", "REPLICA", "FROM", "TO", "BECAUSE"]);
+    let mut table = Table::new(["", "REPLICA", "FROM", "TO", "REASON"]);
     for change in changes.iter().take(MAX_LISTED) {
         table.row(row(change));
     }

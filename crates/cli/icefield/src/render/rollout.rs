@@ -38,7 +38,7 @@ pub(super) fn phase(rollout: &RolloutStatus) -> &'static str {
 
 /// Returns a line for each of a service's last rollouts.
 pub(crate) fn rollout_history(history: &RolloutHistory) -> String {
-    let mut table = Table::new(["STARTED", "TOOK", "FROM", "TO", "OUTCOME", "WHY"]);
+    let mut table = Table::new(["STARTED", "DURATION", "FROM", "TO", "OUTCOME", "REASON"]);
     for entry in &history.rollouts {
         table.row([
             time(entry.started, "%Y-%m-%d %H:%M:%S"),

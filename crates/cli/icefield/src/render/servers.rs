@@ -16,8 +16,8 @@ pub(crate) fn servers(answer: &Servers) -> String {
         let full = conditions::find(&answer.conditions, ConditionKind::DiskPressure, "server", &server.name);
         let state = match server.reachable {
             true if full.is_some() => style("disk full".to_owned()).red(),
-            true => style("answers".to_owned()).green(),
-            false => style(silent(answer, server)).red(),
+            true => style("alive".to_owned()).green(),
+            false => style(unreachable_state(answer, server)).red(),
         };
         let note = conditions::notes(&answer.conditions, "server", &server.name).join("; ");
         table.row([server.name.clone(), role, state.to_string(), server.api.clone(), note]);
@@ -25,11 +25,11 @@ pub(crate) fn servers(answer: &Servers) -> String {
     table.render()
 }
 
-fn silent(answer: &Servers, server: &ServerEntry) -> String {
+fn unreachable_state(answer: &Servers, server: &ServerEntry) -> String {
     match conditions::find(&answer.conditions, ConditionKind::ServerLost, "server", &server.name)
         .and_then(|lost| lost.since)
     {
         Some(since) => format!("unreachable since {}", time(since, "%Y-%m-%d %H:%M:%S")),
-        None => "silent".into(),
+        None => "unreachable".into(),
     }
 }

@@ -10,7 +10,7 @@ pub(crate) fn slos(slos: &SloReport) -> String {
         return "There are no services.\n".into();
     }
     let mut services = Table::new(["SERVICE", "AVAILABLE", "REQUESTS", "ERRORS", "ON TIME", "START", "JITTER"]);
-    let mut objectives = Table::new(["OBJECTIVE", "SERVICE", "GOAL", "GOOD", "BUDGET LEFT", "BURN RATE", "ALERT"]);
+    let mut objectives = Table::new(["OBJECTIVE", "SERVICE", "TARGET", "GOOD", "BUDGET LEFT", "BURN RATE", "ALERT"]);
     for service in &slos.services {
         services.row(service_row(service));
         service.objectives.iter().for_each(|objective| objectives.row(objective_row(service, objective)));

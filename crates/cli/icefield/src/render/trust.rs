@@ -9,9 +9,9 @@ const TIME: &str = "%Y-%m-%d %H:%M:%S";
 
 /// Returns the cluster's CAs, and the progress of a rotation.
 pub(crate) fn authorities(status: &CaStatus) -> String {
-    let mut table = Table::new(["AUTHORITY", "STATE", "ENDS"]);
+    let mut table = Table::new(["CA", "STATE", "EXPIRES"]);
     for authority in &status.authorities {
-        let state = if authority.signs { style("issues").green() } else { style("is trusted").dim() };
+        let state = if authority.signs { style("signing").green() } else { style("trusted").dim() };
         table.row([authority.fingerprint.to_string(), state.to_string(), time(authority.expires, TIME)]);
     }
     let mut text = table.render();
@@ -40,7 +40,7 @@ pub(crate) fn authorities(status: &CaStatus) -> String {
 
 /// Returns a line for each token that machines can join with.
 pub(crate) fn join_tokens(tokens: &[JoinTokenStatus]) -> String {
-    let mut table = Table::new(["ID", "FOR", "ENDS", "CREATED BY", "USED BY"]);
+    let mut table = Table::new(["ID", "FOR", "EXPIRES", "CREATED BY", "USED BY"]);
     for token in tokens {
         let role = match (&token.name, &token.pool) {
             (Some(name), _) => format!("{} {name}", token.role),
@@ -58,7 +58,7 @@ pub(crate) fn join_tokens(tokens: &[JoinTokenStatus]) -> String {
 
 /// Returns a line for each token of a person or a program. Tokens that end soon after `now` are highlighted.
 pub(crate) fn user_tokens(tokens: &[UserTokenStatus], now: Timestamp) -> String {
-    let mut table = Table::new(["NAME", "ROLE", "NAMESPACES", "MADE", "BY", "SECRETS"]);
+    let mut table = Table::new(["NAME", "ROLE", "NAMESPACES", "CREATED", "BY", "SECRETS"]);
     let secret = |(id, ends): &(TokenId, Option<Timestamp>)| match ends {
         Some(ends) if *ends - now <= UserTokenStatus::EXPIRY_WARNING => {
             format!("{id} {}", style(format!("until {} ({})", time(*ends, TIME), expires_in(*ends, now))).yellow())
@@ -69,7 +69,7 @@ pub(crate) fn user_tokens(tokens: &[UserTokenStatus], now: Timestamp) -> String 
     for token in tokens {
         let namespaces: Vec<&str> = token.namespaces.iter().map(icefield_spec::Name::as_str).collect();
         let secrets: Vec<String> = token.secrets.iter().map(secret).collect();
-        let secrets = if secrets.is_empty() { style("ended").red().to_string() } else { secrets.join(", ") };
+        let secrets = if secrets.is_empty() { style("expired").red().to_string() } else { secrets.join(", ") };
         table.row([
             token.name.to_string(),
             token.role.to_string(),
@@ -126,7 +126,7 @@ mod tests {
         assert!(listed(&[Some(day(105))]).contains("in 5 days"));
         assert!(!listed(&[Some(day(190))]).contains("days"));
         assert!(listed(&[None]).contains("forever"));
-        assert!(listed(&[]).contains("ended"));
+        assert!(listed(&[]).contains("expired"));
         assert!(token_end(day(100) + Millis::new(1), day(100)).contains("ends within an hour"));
         assert!(token_end(day(100) + Millis::new(7_200_000), day(100)).contains("ends in 2 hours"));
     }

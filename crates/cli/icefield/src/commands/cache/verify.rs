@@ -41,7 +41,7 @@ pub(super) fn run(arguments: &VerifyArgs) -> Result<u8, CommandError> {
         }
         let paths = count(verification.paths as u64, "path");
         let size = size(verification.bytes);
-        let errors = count(bad as u64, "mistake");
+        let errors = count(bad as u64, "error");
         output::line(&format!("{paths} ({size}) checked, {errors}"))?;
     }
     Ok(u8::from(bad > 0))

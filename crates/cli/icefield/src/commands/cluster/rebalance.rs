@@ -11,7 +11,7 @@ use icefield_spec::{Millis, SolverChoice};
 use crate::args::{ClusterArgs, JsonArgs};
 use crate::command_error::CommandError;
 use crate::commands::apply;
-use crate::followed::RolloutScope;
+use crate::rollout_scope::RolloutScope;
 use crate::paint::style;
 use crate::platform::{Delegation, Intent, OnArgs, Task};
 use crate::render::LiveText;

@@ -125,7 +125,7 @@ fn finish(replica: &ReplicaId, (code, errors): (u8, String)) -> Result<u8, Comma
             output::print_to_stderr(&format!("{errors}\n"));
             Ok(1)
         }
-        _ => Err(CommandError::new(format!("the copy from {replica} was aborted")).cause(errors)),
+        _ => Err(CommandError::new(format!("the copy was aborted by {replica}")).cause(errors)),
     }
 }
 

@@ -259,7 +259,7 @@ impl<'a> Steps<'a> {
 fn announce(completed: Completed, made: &mut Vec<MachineAddress>) {
     let word = match completed.action {
         Action::Keep => return,
-        Action::Create | Action::Replace => "made",
+        Action::Create | Action::Replace => "created",
         Action::Update => "changed",
         Action::Destroy => "destroyed",
     };
