@@ -160,7 +160,7 @@ fn a_key_is_made_once_and_nobody_else_reads_it() {
     assert_eq!(again.code, Some(1));
     assert!(again.stderr.contains("is there already"), "{}", again.stderr);
     let strange = environment.run(["cache", "key", "generate", "a b", "--out", "other"]);
-    assert!(strange.stderr.contains("without spaces"), "{}", strange.stderr);
+    assert!(strange.stderr.contains("no spaces in the name"), "{}", strange.stderr);
     assert!(!environment.path("other").exists());
 }
 

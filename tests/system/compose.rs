@@ -82,7 +82,7 @@ fn a_directory_with_a_compose_file_is_recognised() {
     assert!(mistyped.stderr.contains("cannot read shpo"), "{mistyped:#?}");
     let outcome = environment.run(["import", "shop"]);
     assert!(outcome.stdout.contains("cluster(\"shop\")"), "{outcome:#?}");
-    assert!(outcome.stderr.contains("note: web: privileged is not carried over"), "{outcome:#?}");
+    assert!(outcome.stderr.contains("note: web: privileged is not converted"), "{outcome:#?}");
     let outcome = environment.run(["import", "shop", "--out", "icefield.star"]);
     assert!(outcome.code != Some(0) && outcome.stderr.contains("is not beside"), "{outcome:#?}");
     assert!(fs::metadata(environment.path("icefield.star")).is_err());

@@ -219,7 +219,7 @@ fn what_is_shown_of_a_node_is_what_it_runs() {
     let shop = Shop::new();
     let file = shop.file();
     let refused = shop.environment.run(["compile", file.to_str().unwrap(), "--target", "nix", "--out", "out"]);
-    assert!(refused.stderr.contains("it was not built; `icefield build FILE --out SPEC` builds it"), "{refused:#?}");
+    assert!(refused.stderr.contains("not built yet; run `icefield build FILE --out SPEC`"), "{refused:#?}");
     shop.environment.ok(["build", file.to_str().unwrap(), "--out", "spec.json"]);
     let paths = Shop::paths(&shop.build());
     let evaluated = shop.evaluations();

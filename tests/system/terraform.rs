@@ -216,11 +216,11 @@ fn terraform_outlives_a_killed_command_and_holds_its_state() {
     apply.kill().unwrap();
     apply.wait().unwrap();
 
-    assert!(environment.run(["machine", "plan"]).stderr.contains("another command, or the Terraform"));
+    assert!(environment.run(["machine", "plan"]).stderr.contains("is locked by another command"));
     let colleague: Outcome =
         environment.command().env("ICEFIELD_HOME", "other").args(["machine", "plan"]).output().unwrap().into();
     assert!(
-        colleague.stderr.contains("somebody else holds the state main") && colleague.stderr.contains("Who:"),
+        colleague.stderr.contains("Terraform state main is locked") && colleague.stderr.contains("Who:"),
         "{colleague:#?}"
     );
     fs::write(go, "").unwrap();

@@ -57,7 +57,7 @@ fn branches_are_environments_and_a_failed_one_does_not_move() {
     assert_eq!((anna.branch("shop", "main"), log("shop/web")), (Some(first), "production\n".into()));
     assert_has(&anna.ssh(&[], "rollback shop").stderr, &["no earlier release"]);
 
-    anna.refused("shop", "-o force :main", "there is no option");
+    anna.refused("shop", "-o force :main", "unknown push option");
     anna.refused("shop", ":main :feature/X", "-o confirm");
     assert_eq!(cluster.status()["services"].as_array().unwrap().len(), 1, "only the environment is gone");
     anna.push("shop", "-o confirm :main");
@@ -98,10 +98,10 @@ fn a_repository_without_a_declaration_gets_one_that_can_be_committed() {
         ("def create_app():\n    app = Flask(__name__)", "'app:create_app()'"),
     ] {
         anna.commit(&[("app.py", app), ("requirements.txt", "flask")]);
-        assert_has(&anna.push("framework", "-o dry-run main:master"), &[command, "production is the branch main"]);
+        assert_has(&anna.push("framework", "-o dry-run main:master"), &[command, "production deploys from branch main"]);
     }
     anna.commit(&[("README", "nothing")]);
-    anna.refused("empty", "main", "nothing says how this runs");
+    anna.refused("empty", "main", "cannot detect how to run this repository");
     cluster.stop();
 }
 

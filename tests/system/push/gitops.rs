@@ -206,7 +206,7 @@ fn every_new_commit_of_the_fleet_must_be_signed() {
         anna.ok(&["reset", "-q", "--hard", &second]);
     }
     anna.ok(&["reset", "-q", "--hard", &first]);
-    assert_has(&following.round("failed"), &["does not come after"]);
+    assert_has(&following.round("failed"), &["is not a descendant of"]);
     assert_eq!(environment.ok(["logs", "web", "-n", "1"]), "two\n");
 
     require::programs(&["gpg", "gpg-agent"]);

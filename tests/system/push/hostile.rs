@@ -49,10 +49,10 @@ fn hostile_repositories_are_refused() {
     let bomb = (1..10).fold(tree(&eve, &digits.map(|name| ("100644", name, &*file))), |below, _| {
         tree(&eve, &digits.map(|name| ("40000", name, &*below)))
     });
-    refused(&bomb, "its tree explodes");
+    refused(&bomb, "the tree is too large");
     refused(
         &(0..70).fold(inner.clone(), |below, _| tree(&eve, &[("40000", "a", &below)])),
-        "directories within each other",
+        "directories are nested more than",
     );
     let large = tree(&eve, &[("100644", "f", &blob(&"x".repeat(2 << 20)))]);
     refused(
@@ -63,21 +63,21 @@ fn hostile_repositories_are_refused() {
         refused(&tree(&eve, &[("40000", name, &inner)]), reason);
     }
     refused(&tree(&eve, &[("120000", "a", &blob("/etc")), ("40000", "a", &inner)]), "duplicateEntries");
-    refused(&tree(&eve, &[("120000", "icefield.star", &blob("/etc/passwd"))]), "leads out");
+    refused(&tree(&eve, &[("120000", "icefield.star", &blob("/etc/passwd"))]), "points outside the repository");
     refused(&tree(&eve, &[("120000", "a", &blob(".")), ("120000", "b", &blob("a/.."))]), "b → a/.. leads out");
     refused(&tree(&eve, &[("160000", "vendor", &commit(&inner))]), "vendor is a submodule");
 
     let good = commit(&tree(&eve, &[("100644", "icefield.star", &blob(""))]));
     eve.refused("shop", &format!("{good}:refs/heads/--upload-pack=x"), "the name of a branch");
     eve.refused("shop", &format!("{good}:refs/tags/v1 {good}:refs/replace/{good}"), "only branches");
-    eve.refused("../../etc", &format!("{good}:refs/heads/main"), "a repository is called");
+    eve.refused("../../etc", &format!("{good}:refs/heads/main"), "invalid repository name");
     let pack = eve
         .command(&["-c", &format!("alias.pack=!echo {good} | git pack-objects -q --revs --stdout"), "pack"])
         .output()
         .unwrap()
         .stdout;
     assert_has(&raw_push(&eve, "refs/heads/../../config", &good, &pack), &["ng refs/heads/../../config"]);
-    assert_has(&raw_push(&eve, "refs/heads/main", &file, &pack), &["a branch must name a commit"]);
+    assert_has(&raw_push(&eve, "refs/heads/main", &file, &pack), &["a branch must point to a commit"]);
     let alone = eve
         .command(&["-c", &format!("alias.pack=!echo {good} | git pack-objects -q --stdout"), "pack"])
         .output()

@@ -97,7 +97,7 @@ fn no_team_reaches_another() {
         })
         .collect();
     anna.commit(&[("icefield.star", ""), ("noise", &noise)]);
-    anna.refused("shop", "main", "100KiB, which is your quota");
+    anna.refused("shop", "main", "exceeds your quota of 100KiB");
 
     assert_has(&cluster.environment.ok(["cluster", "audit"]), &["repository shop, branch staging", "user anna"]);
     assert_has(

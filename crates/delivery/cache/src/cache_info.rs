@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read() {
+    fn round_trips() {
         let info = CacheInfo { store_dir: "/tmp/store".parse().unwrap(), ..CacheInfo::default() };
         assert_eq!(info.to_string().parse(), Ok(info));
         // Nix may leave out the other fields.

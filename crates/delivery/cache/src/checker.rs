@@ -287,7 +287,7 @@ mod tests {
         file.resize(file.len() + skipped as usize, 0);
         let error = check(&Compression::Zstd, &file).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::FileTooLarge);
-        assert!(error.to_string().contains("the file is larger than"), "{error}");
+        assert!(error.to_string().contains("compressed file is larger than"), "{error}");
     }
 
     #[test]

@@ -314,18 +314,18 @@ CA: text:sha256:1md7nfiwhigx1741y6n0cf0gcznbhhh2d6i5mkrmjhyp6f8389my
     fn parse_errors_are_reported() {
         let reported = |from: &str, to: &str| REAL.replace(from, to).parse::<NarInfo>().unwrap_err().to_string();
         assert_eq!(reported("NarSize: 208\n", ""), "the field NarSize is missing");
-        assert_eq!(reported("NarSize: 208", "NarSize: -1"), "NarSize: \"-1\" is no number of bytes");
+        assert_eq!(reported("NarSize: 208", "NarSize: -1"), "NarSize: invalid size \"-1\"");
         assert_eq!(reported("NarSize: 208", "NarSize: 208\nNarSize: 208"), "the field NarSize is there twice");
         assert_eq!(reported("Compression: xz", "nonsense"), "line 3 is not of the form `Name: value`");
-        assert!(reported("nar/199", "../nar/199").contains("is no address of a NAR within a cache"));
-        assert!(reported("nar/199", "http://other/nar/199").contains("is no address of a NAR within a cache"));
-        assert!(reported("qvm7gynvc19k0p0509drr7hyipg37wz9-b", "../../etc").contains("is no store path"));
-        assert!(reported("NarHash: sha256:1", "NarHash: sha256:z").contains("is no SHA-256 hash"));
+        assert!(reported("nar/199", "../nar/199").contains("must be a relative path inside the cache"));
+        assert!(reported("nar/199", "http://other/nar/199").contains("must be a relative path inside the cache"));
+        assert!(reported("qvm7gynvc19k0p0509drr7hyipg37wz9-b", "../../etc").contains("invalid store path"));
+        assert!(reported("NarHash: sha256:1", "NarHash: sha256:z").contains("invalid SHA-256 hash"));
     }
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(
+        fn round_trips(
             names in proptest::collection::btree_set("[0-9a-df-np-sv-z]{32}-[a-zA-Z0-9+._?=-]{1,20}", 1..6),
             size in any::<u64>(),
             file in proptest::option::of((any::<u64>(), any::<[u8; 8]>())),

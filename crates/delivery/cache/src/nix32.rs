@@ -79,7 +79,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_written_is_read(bytes: [u8; 32]) {
+        fn round_trips(bytes: [u8; 32]) {
             prop_assert_eq!(decode::<32>(&encode(&bytes)), Some(bytes));
         }
 

@@ -100,9 +100,9 @@ mod tests {
             ("", "attribute paths"),
             ("a..b", "attribute paths"),
             ("a b", "attribute paths"),
-            ("./here#x", "write its URL"),
-            ("#x", "write its URL"),
-            ("github:o/r\n#x", "white space"),
+            ("./here#x", "use a URL"),
+            ("#x", "use a URL"),
+            ("github:o/r\n#x", "whitespace"),
             ("github:o/r#", "attribute paths"),
         ] {
             let message = parse(text).unwrap_err().to_string();

@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn typo_gets_a_suggestion() {
         let message = |text: &str| text.parse::<Target>().unwrap_err().to_string();
-        assert_eq!(message("systmed"), "there is no target \"systmed\"; did you mean \"systemd\"?");
-        assert_eq!(message("helm"), "there is no target \"helm\"; there are: nix, systemd");
+        assert_eq!(message("systmed"), "unknown target \"systmed\"; did you mean \"systemd\"?");
+        assert_eq!(message("helm"), "unknown target \"helm\"; valid targets: nix, systemd");
     }
 }

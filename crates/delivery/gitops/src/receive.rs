@@ -124,7 +124,7 @@ fn upload(session: &Session, request: &GitRequest, name: &RepositoryName) -> Res
     const MAX_FETCH_REQUEST_SIZE: u64 = 16 << 20;
     let record = read_record(session, name)?;
     if record.branches.is_empty() {
-        return Err(PushError::refused(format!("repository {name} not found; the first push creates it")));
+        return Err(PushError::refused(format!("repository not found: {name}; the first push creates it")));
     }
     let Objects { git, available, .. } = Objects::fetch(session, name, &record)?;
     if available.branches.is_empty() {

@@ -327,13 +327,13 @@ mod tests {
     #[test]
     fn stdout_and_log_sizes_are_bounded() {
         let error = sh("exec cat /dev/zero").timeout(Duration::from_secs(30)).run().unwrap_err();
-        assert_eq!(error.to_string(), "trying: the answer of nix is longer than 64MiB");
+        assert_eq!(error.to_string(), "trying: nix output exceeds 64MiB");
         let directory = tempfile::tempdir().unwrap();
         let log = directory.path().join("a.log");
         let error = sh("head -c 140M /dev/zero >&2; echo the end >&2; exit 1").log(&log).run().unwrap_err();
         assert!(error.to_string().ends_with("the end"));
         let logged = std::fs::read(log).unwrap();
-        assert!(logged.len() as u64 <= MAX_LOG + 100 && logged.ends_with(b"the rest is left out.\n"));
+        assert!(logged.len() as u64 <= MAX_LOG + 100 && logged.ends_with(b"Log truncated at 128MiB.\n"));
     }
 
     #[test]
@@ -342,7 +342,7 @@ mod tests {
         confinement.memory = Bytes::new(16 << 20);
         let doubling = sh("x=a; for _ in $(seq 26); do x=$x$x; done; sleep 5");
         let error = doubling.confined(Some(confinement)).run().unwrap_err();
-        assert_eq!(error.to_string(), "trying: the evaluation takes more than 16MiB of memory");
+        assert_eq!(error.to_string(), "trying: evaluation exceeded the memory limit of 16MiB");
     }
 
     #[test]

@@ -146,7 +146,7 @@ fn exclusions(excluded: &[Exclusion], with_fix: bool) -> String {
     let mut table = Table::new(["RULE", "NODES", "WHICH", "POSSIBLE FIX"]);
     // A fix that gives up data comes last.
     let (pins, others): (Vec<_>, Vec<_>) =
-        excluded.iter().partition(|exclusion| exclusion.rule.starts_with("tied to "));
+        excluded.iter().partition(|exclusion| exclusion.rule.starts_with("pinned to "));
     for exclusion in others.into_iter().chain(pins) {
         let mut names: Vec<String> = exclusion.examples.iter().map(ToString::to_string).collect();
         let more = exclusion.nodes.saturating_sub(names.len() as u64);

@@ -277,7 +277,7 @@ mod tests {
         let other = pass(&mut sample, 200, vec![first[0]]);
         assert_eq!(other, [first[1] + 1, first[1]], "the neighbour keeps its port");
         let event = sample.state.events.iter().rfind(|event| event.subject() == "web/0").unwrap().message();
-        let reason = format!("port http {} → {}, because a program that is not Icefield's uses", first[0], other[0]);
+        let reason = format!("port http {} → {}, because an unmanaged process uses", first[0], other[0]);
         assert!(event.contains(&reason), "{event}");
         assert_eq!(pass(&mut sample, 300, vec![]), other, "nothing moves back");
     }

@@ -186,7 +186,7 @@ pub(super) fn fits_nowhere(seen: &Observations, replica: &ReplicaId) -> Option<S
     let rules = rules.collect::<Vec<_>>().join(", ");
     // The rule that excludes most nodes is most likely the one worth changing. Giving up a volume's data is suggested last.
     let helping = reasons.iter().rev().filter(|reason| !reason.fix.is_empty());
-    Some(match helping.max_by_key(|reason| (!reason.rule.starts_with("tied to "), reason.nodes)) {
+    Some(match helping.max_by_key(|reason| (!reason.rule.starts_with("pinned to "), reason.nodes)) {
         Some(reason) => format!("fits on no node: {rules}; {}", reason.fix),
         None => format!("fits on no node: {rules}"),
     })

@@ -17,7 +17,7 @@ NarSize: 208
     let waiting = directory.incoming("x");
     for nar in [None, Some(waiting.clone())] {
         let missing = directory.publish(&info, nar, None, &|_| true).unwrap().unwrap_err();
-        assert!(missing.to_string().ends_with("send it again"), "{missing}");
+        assert!(missing.to_string().ends_with("upload it again"), "{missing}");
         assert!(!directory.has(hash));
     }
     fs::write(&waiting, "").unwrap();

@@ -102,7 +102,7 @@ async fn download_survives_concurrent_gc() {
 }
 
 #[tokio::test]
-async fn what_is_damaged_is_told_and_taken_out_of_the_way() {
+async fn corrupt_files_are_reported_and_quarantined() {
     let temp_dir = tempdir().unwrap();
     let (secret, trusted) = key();
     let kept = directory(temp_dir.path(), &StoreDir::default());

@@ -162,7 +162,7 @@ async fn malicious_peer_is_skipped_and_reported() {
     assert_eq!(icefield_cache::Hash::of(&node.get(&path).await), path.info.nar_hash);
     let source_errors = node.fetcher.source_errors();
     let [first, second] = &source_errors[..] else { panic!("{source_errors:?}") };
-    assert!(first.contains(&unsigned) && first.contains("no key that is trusted here"), "{first}");
+    assert!(first.contains(&unsigned) && first.contains("not signed by a trusted key"), "{first}");
     assert!(second.contains(path.info.path.as_str()), "{second}");
     assert!(node.fetcher.source_errors().is_empty(), "told once");
 }

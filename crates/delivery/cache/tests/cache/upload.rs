@@ -15,7 +15,7 @@ async fn path_is_published_only_when_complete() {
     let above = SamplePath::new(2, b"above", &[&below]);
     let (status, message) = serving.put_path(&above).await;
     assert_eq!(status, 422);
-    assert!(message.contains("refers to") && message.contains("send that first"), "{message}");
+    assert!(message.contains("reference") && message.contains("upload it first"), "{message}");
     assert_eq!(serving.status(&above.narinfo_name()).await, 404);
     assert_eq!(serving.status(&above.info.url).await, 404, "what waits for its narinfo is not seen");
     assert_eq!(serving.put_path(&below).await.0, 200);
@@ -48,7 +48,7 @@ async fn a_published_path_is_not_replaced() {
     let published = serving.narinfo(path.hash()).await.unwrap();
     assert!(published.is_signed_by(&trusted));
     let (status, message) = serving.put_path(&other).await;
-    assert!(status == 409 && message.contains("is not replaced"), "{status} {message}");
+    assert!(status == 409 && message.contains("already exists with different contents"), "{status} {message}");
     assert_eq!(serving.narinfo(path.hash()).await.unwrap(), published);
     assert_eq!(serving.body(&published.url).await.unwrap(), path.file);
     assert_eq!(serving.put_path(&path).await.0, 200, "the same may come again");
@@ -73,7 +73,7 @@ async fn inconsistent_uploads_are_rejected() {
     let (status, message) = serving.put(&path.info.url, path.file[..5000].to_vec()).await;
     assert_eq!(status, 422, "{message}");
     let (status, message) = serving.put("nar/x.nar.zst", path.file.clone()).await;
-    assert!(status == 400 && message.contains("called by its hash"), "{status} {message}");
+    assert!(status == 400 && message.contains("named by its hash"), "{status} {message}");
     let bzip2 = format!("nar/{}.nar.bz2", Hash::of(&path.file).base32());
     let (status, message) = serving.put(&bzip2, path.file.clone()).await;
     assert!(status == 415 && message.contains("compression=zstd"), "{status} {message}");
@@ -86,12 +86,12 @@ async fn inconsistent_uploads_are_rejected() {
         info.to_string()
     };
     for (text, problem) in [
-        (wrong(&|info| info.nar_hash = Hash::of(b"")), "the NAR has"),
-        (wrong(&|info| info.nar_size -= 1), "the NAR has"),
-        (wrong(&|info| info.file_size = Some(1)), "the file has"),
-        (wrong(&|info| info.store_dir = "/other/store".parse().unwrap()), "not of /other/store"),
-        (wrong(&|info| info.compression = icefield_cache::Compression::Xz), "is not what a file compressed by xz"),
-        (wrong(&|info| info.path = SamplePath::new(2, b"", &[]).info.path), "must be of a path that begins so"),
+        (wrong(&|info| info.nar_hash = Hash::of(b"")), "NAR mismatch"),
+        (wrong(&|info| info.nar_size -= 1), "NAR mismatch"),
+        (wrong(&|info| info.file_size = Some(1)), "file mismatch"),
+        (wrong(&|info| info.store_dir = "/other/store".parse().unwrap()), "not /other/store"),
+        (wrong(&|info| info.compression = icefield_cache::Compression::Xz), "does not match compression xz"),
+        (wrong(&|info| info.path = SamplePath::new(2, b"", &[]).info.path), "does not match the hash part of"),
         ("nonsense".to_owned(), "line 1"),
     ] {
         let (status, message) = serving.put(&path.narinfo_name(), text).await;

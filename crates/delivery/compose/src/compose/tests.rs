@@ -55,12 +55,12 @@ fn keys_are_converted_or_noted() {
         ("network_mode: host, ports: ['81:8080']", r#"ports = {"http": 8080}"#),
         ("cap_add: [CAP_NET_ADMIN]", r#"capabilities = ["NET_ADMIN"]"#),
         ("ports: ['53:53/udp', '53:53']", r#"{"udp-53": "53/udp", "tcp-53": "53/tcp"}"#),
-        ("ports: ['1-65535:1-65535']", "is left out"),
+        ("ports: ['1-65535:1-65535']", "is skipped"),
         ("command: 'echo $$A ${B:-${C:-d}}'", r#"B = var("B", default = "d")"#),
         ("environment: ['A=${B:?needed}']", "-D B=VALUE"),
-        ("mem_limit: 99999999999999999999g", "is not carried over"),
-        ("deploy: {placement: {constraints: [a]}}", "deploy.placement.constraints is not carried over"),
-        ("privileged: true", "privileged is not carried over"),
+        ("mem_limit: 99999999999999999999g", "is not converted"),
+        ("deploy: {placement: {constraints: [a]}}", "deploy.placement.constraints is not converted"),
+        ("privileged: true", "privileged is not converted"),
     ] {
         let starlark = converted(&format!("services: {{a: {{image: b, {keys}}}}}")).unwrap();
         assert!(starlark.contains(expected), "{keys}: {starlark}");
@@ -80,7 +80,7 @@ fn a_built_image_is_shared_and_its_sources_are_not_mounted_over_it() {
     assert_eq!(copied.matches(r#"container(dockerfile("."))"#).count(), 2, "{copied}");
     let mounted = starlark("FROM node\nCOPY --from=build . /app\n");
     assert!(
-        mounted.contains(r#""/app": directory(".")"#) && mounted.contains("all files of . go to the cluster"),
+        mounted.contains(r#""/app": directory(".")"#) && mounted.contains("all files in . are uploaded to the cluster"),
         "{mounted}"
     );
 }

@@ -616,7 +616,7 @@ in
         map (index: {
           name = "icefield-${service.name}@${index}";
           value = {
-            description = "Times of the job ${service.name}";
+            description = "Timer for job ${service.name}";
             wantedBy = [ "timers.target" ];
             timerConfig = {
               OnCalendar = service.job.calendar;

@@ -97,7 +97,7 @@ fn what_only_nixos_can_do_is_refused() {
     let spec = shop(true);
     let error = emit(Target::Systemd, &spec, &plans(&spec)).expect_err("there are NixOS services");
     assert!(matches!(error, EmitError::Unsupported { .. }));
-    assert_snapshot!(error, @"service grafana is of the kind nixos, which the target systemd cannot express; the target nix can");
+    assert_snapshot!(error, @"service grafana: target systemd does not support kind nixos; use target nix");
 }
 
 proptest! {

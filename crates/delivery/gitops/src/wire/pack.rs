@@ -227,7 +227,7 @@ mod tests {
             assert_eq!(copy_pack(&mut input, &mut copy, Bytes::new(10_000)).unwrap(), 4);
             assert_eq!(copy, pack);
         }
-        (0..pack.len()).for_each(|end| assert!(rejection(&pack[..end]).contains("broken off")));
+        (0..pack.len()).for_each(|end| assert!(rejection(&pack[..end]).contains("truncated")));
     }
 
     #[test]
@@ -235,7 +235,7 @@ mod tests {
         assert!(rejection(&pack(&[delta(1 << 40)])).contains("sent as a delta has 1048576 MiB"));
         assert!(rejection(&pack(&vec![delta(MAX_DELTA_SIZE); 12])).contains("deltas explode"));
         assert!(rejection(&pack(&[entry(3, 1 << 30, &[], b"")])).contains("a file has 1024 MiB"));
-        assert!(rejection(&pack(&[entry(3, 1, &[], &[0; 500_000])])).contains("damaged"));
+        assert!(rejection(&pack(&[entry(3, 1, &[], &[0; 500_000])])).contains("corrupt"));
         assert!(rejection(&pack(&vec![entry(3, 1, &[], b"x"); 2_000])).contains("your quota"));
     }
 }

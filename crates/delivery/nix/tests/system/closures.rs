@@ -110,9 +110,9 @@ fn only_content_addressed_paths_are_imported_from_untrusted_stores() {
     assert!(import(&renamed, "good").unwrap_err().contains("ca hash mismatch"));
 
     fs::write(&info, text.replace("URL: nar/", "URL: ../usual/nar/")).unwrap();
-    assert!(import(&renamed, "good").unwrap_err().contains("does not belong"));
+    assert!(import(&renamed, "good").unwrap_err().contains("unexpected file"));
     fs::write(&info, text).unwrap();
     fs::remove_file(&nar).unwrap();
     std::os::unix::fs::symlink("/etc/passwd", &nar).unwrap();
-    assert!(import(&renamed, "good").unwrap_err().contains("does not belong"));
+    assert!(import(&renamed, "good").unwrap_err().contains("unexpected file"));
 }

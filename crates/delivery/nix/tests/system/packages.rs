@@ -51,8 +51,8 @@ fn nix_errors_are_passed_through() {
     assert!(error.contains("./x.nix is relative"), "{error}");
     let broken = derivation("web", "x").replace("mkdir", "echo the compiler says no >&2; exit 3; mkdir");
     let error = fails(text(&broken));
-    assert!(error.contains("the compiler says no") && error.contains("the whole log is in"), "{error}");
-    let log = error.split("the whole log is in ").nth(1).unwrap().lines().next().unwrap();
+    assert!(error.contains("the compiler says no") && error.contains("the full log is in"), "{error}");
+    let log = error.split("the full log is in ").nth(1).unwrap().lines().next().unwrap();
     assert!(fs::read_to_string(log).unwrap().contains("the compiler says no"), "{log}");
 }
 

@@ -57,7 +57,7 @@ fn says_what_is_wrong_and_where() {
         "kind 0 has need -3; it must not be less than 0",
         "kind 0 names service 1, but there are only 1 (counted from 0)",
         "kind 0 has fill 2; it must be -1, 0 or 1",
-        "kind 0 wants exclusive 4 twice; name it once",
+        "kind 0 lists exclusive resource 4 twice; list it once",
         "kind 0 names node 2, but there are only 2 (counted from 0)",
         "kind 0 names label 1, but there are only 1 (counted from 0)",
         "label 0 has 1 domains of nodes; it must have 2",

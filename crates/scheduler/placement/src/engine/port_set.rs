@@ -42,7 +42,7 @@ impl PortSet {
 
     /// Returns all replicas whose ports clash with `claim`. One may have the port for TCP, and another one for UDP.
     pub(crate) fn owners(&self, claim: PortClaim) -> impl Iterator<Item = ReplicaKey> {
-        self.of_number(claim.number).iter().filter(move |(used, _)| used.port_conflicts(claim)).map(|(_, owner)| *owner)
+        self.of_number(claim.number).iter().filter(move |(used, _)| used.clashes(claim)).map(|(_, owner)| *owner)
     }
 
     /// Returns the number of dynamic ports that are left once the ports `besides` are taken too.

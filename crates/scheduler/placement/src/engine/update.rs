@@ -161,10 +161,10 @@ fn ports_kept(demand: &Demand, fixed: &[PortClaim], ports: &PortSet, assignment:
         let claim = port.claim(current);
         let keeps = match port.number() {
             Some(number) => number == current,
-            None => ports.is_dynamic(current) && !fixed.iter().any(|fixed| fixed.port_conflicts(claim)),
+            None => ports.is_dynamic(current) && !fixed.iter().any(|fixed| fixed.clashes(claim)),
         };
         let mut earlier = demand.ports.values().zip(&kept).filter(|(_, number)| **number != 0);
-        let keeps = keeps && !earlier.any(|(port, number)| port.claim(*number).port_conflicts(claim));
+        let keeps = keeps && !earlier.any(|(port, number)| port.claim(*number).clashes(claim));
         kept.push(if keeps { current } else { 0 });
     }
     kept.into()

@@ -134,10 +134,10 @@ mod tests {
         db/2 leaves n2: n2 is draining, and no other node can take it
         web/0 n1 → n3: node n1 is lost
         db/1 nowhere:
-          tied to n1 excludes 2 (n2 n3): give up its data on n1
+          pinned to n1 excludes 2 (n2 n3): give up its data on n1
           lost excludes 1 (n1): bring n1 back online
         db/2 nowhere:
-          tied to n2 excludes 2 (n1 n3): give up its data on n2
+          pinned to n2 excludes 2 (n1 n3): give up its data on n2
           draining excludes 1 (n2): uncordon n2
         ");
     }

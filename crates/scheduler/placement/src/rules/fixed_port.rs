@@ -16,11 +16,11 @@ pub(super) struct FixedPort {
 pub(super) fn compile(fixed: &[PortClaim]) -> impl Iterator<Item = FixedPort> {
     let mut fixed = fixed.to_vec();
     fixed.sort_unstable();
-    let is_first = |at: usize| !fixed[..at].iter().any(|earlier| earlier.port_conflicts(fixed[at]));
+    let is_first = |at: usize| !fixed[..at].iter().any(|earlier| earlier.clashes(fixed[at]));
     let rule = |port: PortClaim| FixedPort {
         port,
-        twice: fixed.iter().filter(|other| other.port_conflicts(port)).count() > 1,
-        others: fixed.iter().copied().filter(|other| !other.port_conflicts(port)).collect(),
+        twice: fixed.iter().filter(|other| other.clashes(port)).count() > 1,
+        others: fixed.iter().copied().filter(|other| !other.clashes(port)).collect(),
     };
     let rules: Vec<FixedPort> = (0..fixed.len()).filter(|at| is_first(*at)).map(|at| rule(fixed[at])).collect();
     rules.into_iter()

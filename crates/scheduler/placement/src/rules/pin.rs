@@ -60,17 +60,17 @@ mod tests {
         db/0 n1 → n3: it can only run on n3
         db/2 → n1: new replica
         db/1 nowhere:
-          tied to n9 excludes 3 (n1 n2 n3): give up its data on n9
+          pinned to n9 excludes 3 (n1 n2 n3): give up its data on n9
         ");
         fleet.host("n3").schedulability = Schedulability::Lost;
         assert_snapshot!(solved(&fleet), @"
         db/0 leaves n1: it can only run on n3, and no other node can take it
         db/2 → n1: new replica
         db/0 nowhere:
-          tied to n3 excludes 2 (n1 n2): give up its data on n3
+          pinned to n3 excludes 2 (n1 n2): give up its data on n3
           lost excludes 1 (n3): bring n3 back online
         db/1 nowhere:
-          tied to n9 excludes 3 (n1 n2 n3): give up its data on n9
+          pinned to n9 excludes 3 (n1 n2 n3): give up its data on n9
         ");
     }
 }

@@ -21,12 +21,12 @@ pub(crate) fn demand_of<'a>(fleet: &'a Fleet, replica: &ReplicaId) -> Option<&'a
 
 /// True if a replica leaves for others of higher priority.
 pub(crate) fn is_preempted(change: &Change) -> bool {
-    change.reason.starts_with("gives way to ")
+    change.reason.starts_with("preempted by ")
 }
 
 /// True if a replica that could stay is moved to make room for another one.
 pub(crate) fn is_repacked(change: &Change) -> bool {
-    change.reason == "makes room for other replicas"
+    change.reason == "moved to free capacity for other replicas"
 }
 
 /// Returns the wanted replicas of `service` that are placed.
@@ -99,7 +99,7 @@ pub(crate) fn free_ports(fleet: &Fleet, demand: &Demand, host: &Host) -> Option<
     let mut ports = BTreeMap::new();
     for (name, kind) in &demand.ports {
         if let Some(fixed) = kind.fixed_claim() {
-            if used.iter().any(|used| used.port_conflicts(fixed)) {
+            if used.iter().any(|used| used.clashes(fixed)) {
                 return None;
             }
             used.push(fixed);

@@ -48,7 +48,7 @@ fn gang_that_does_not_fit_leaves_the_capacity_to_others() {
     fleet.add_service("web", [cores(0, 2)]);
     let reason = fleet.solve().unplaced[0].reasons[0].clone();
     assert_eq!((reason.rule.as_str(), reason.nodes), ("gang of 4", 3));
-    assert_eq!(reason.fix, "make room for 4, where there is room for 3, or drop gang");
+    assert_eq!(reason.fix, "add capacity for 4, where only 3 can fit, or drop gang");
     assert_eq!(fleet.engine().explain_service(&name("sim"))[0].excluded, [reason]);
     fleet.add_host(host("more", &[]));
     assert_eq!(nodes_of(&solved(&fleet), "sim").len(), 4);
@@ -62,7 +62,7 @@ fn gang_goes_to_the_rack_that_fits_all_replicas() {
     fleet.add_service("sim", [gang(4, 3, Some("rack"))]);
     assert_eq!(
         fleet.solve().unplaced[0].reasons[0].fix,
-        "make room for 4 in one rack, where there is room for 3, or drop gang"
+        "add capacity for 4 in one rack, where only 3 can fit, or drop gang"
     );
 }
 
@@ -88,7 +88,7 @@ fn the_survivors_of_a_gang_stay_while_the_lost_replicas_wait_together() {
         fleet.solve().unplaced[0]
             .reasons
             .iter()
-            .all(|reason| reason.fix.ends_with("2 replicas that need room at once"))
+            .all(|reason| reason.fix.ends_with("2 replicas that must be placed together"))
     );
     fleet.add_host(host("small", &[])).host("small").cpu = Cpu::from_millis(2_000);
     let solution = fleet.solve();

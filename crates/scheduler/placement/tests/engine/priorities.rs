@@ -16,7 +16,7 @@ proptest! {
         let solution = fleet.solve();
         let after = fleet.after(&solution);
         for change in solution.changes.iter().filter(|change| is_preempted(change)) {
-            let words = change.reason.trim_start_matches("gives way to ");
+            let words = change.reason.trim_start_matches("preempted by ");
             let winner: ServiceName = name(words.split(',').next().unwrap());
             let priority = demand_of(&fleet, &change.replica).unwrap().priority;
             prop_assert!(fleet.services[&winner].iter().any(|demand| demand.priority > priority), "{change:?}");

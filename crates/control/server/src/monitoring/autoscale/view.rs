@@ -75,8 +75,8 @@ pub(crate) async fn forecast(app: &App, name: ServiceName, service: Service) -> 
             follows_trend: lessons.follows_trend,
             start: millis(lessons.start),
             forecasts: autoscaler.scaler.forecasts(auto, lessons, step),
-            judged: autoscaler.scaler.trust.judged,
-            too_high: autoscaler.scaler.trust.too_high,
+            judged: autoscaler.scaler.accuracy.judged,
+            too_high: autoscaler.scaler.accuracy.too_high,
             past: past.collect(),
             expected: expected.collect(),
             changes: future

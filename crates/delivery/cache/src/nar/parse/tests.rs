@@ -185,7 +185,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_damaged_is_refused_or_another_tree(
+    fn corrupt_nar_is_rejected_or_yields_a_different_tree(
         tree in tree(), at in any::<proptest::sample::Index>(), flip in 1..=255_u8
     ) {
         let mut bytes = nar(&tree);
@@ -200,9 +200,9 @@ proptest! {
 #[test]
 fn path_traversal_names_are_rejected() {
     for (names, problem) in [
-        (vec![".."], "a name that no file can have"),
-        (vec!["a/b"], "a name that no file can have"),
-        (vec![""], "a name that no file can have"),
+        (vec![".."], "invalid file name"),
+        (vec!["a/b"], "invalid file name"),
+        (vec![""], "invalid file name"),
         (vec!["b", "a"], "not sorted"),
         (vec!["a", "a"], "not sorted"),
     ] {

@@ -297,7 +297,7 @@ fn a_node_can_start_from_a_configuration_of_a_flake() {
     let base = spec.bases.get_mut("web").expect("a base");
     base.flake = Some(".#web".into());
     let error = emit(&spec).expect_err("a flake that is found only from beside it").to_string();
-    assert!(error.contains("base web") && error.contains("whole path"), "{error}");
+    assert!(error.contains("base web") && error.contains("absolute path"), "{error}");
 }
 
 #[test]

@@ -70,7 +70,7 @@ pub(super) fn change(fleet: &mut Fleet, replica: &ReplicaId, words: &[&str]) -> 
             let claim = port.fixed_claim().unwrap();
             let mut seen = false;
             of(fleet, replica).ports.retain(|_, own| {
-                let port_conflicts = own.fixed_claim().is_some_and(|own| own.port_conflicts(claim));
+                let port_conflicts = own.fixed_claim().is_some_and(|own| own.clashes(claim));
                 !port_conflicts || *own == port && !std::mem::replace(&mut seen, true)
             });
         }
