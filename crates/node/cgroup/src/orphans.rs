@@ -3,7 +3,7 @@ use std::path::PathBuf;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::{oom};
+use crate::oom_kills;
 use super::{with_subgroups};
 
 /// The processes that a program leaves in its cgroups when it has ended.

@@ -164,7 +164,7 @@ impl Attempt {
                         && machine.profile.as_ref().is_some_and(|p| p.system == before.system)
                 });
                 // A switch may report errors though the system is active.
-                let reason = format!("{}; rollback failed: {error}", self.reason);
+                let reason = format!("{}; during rollback: {error}", self.reason);
                 if is_back && self.step == Step::SwitchBack && !self.restart {
                     self.set_step(Step::RolledBack);
                     self.reason = reason;
@@ -258,7 +258,7 @@ impl Attempt {
             }
             Step::RebootBack if restarted => match &self.before {
                 Some(before) if runs(&before.system) => self.set_step(Step::RolledBack),
-                _ if self.tries + 1 >= MAX_TRIES => self.fail(format!("{}; rollback failed: {}", self.reason, came_back())),
+                _ if self.tries + 1 >= MAX_TRIES => self.fail(format!("{}; during rollback: {}", self.reason, came_back())),
                 _ => {
                     let tries = self.tries + 1;
                     self.set_step(Step::SwitchBack);
