@@ -107,7 +107,7 @@ fn whoever_has_the_authoritys_key_can_pass_for_nobody() {
     assert_eq!(peer, 403);
     let client = Client::over(server.clone(), [url.clone()]);
     let evil = ServerMove { api: "https://127.12.0.66:7700".into() };
-    assert!(refusal(run(client.move_server("s2", &evil))).contains("another key"));
+    assert!(refusal(run(client.move_server("s2", &evil))).contains("does not match its key"));
 
     // During a rotation, only the machines themselves get new certificates.
     cluster.environment.ok(["auth", "ca", "rotate", "--spread", "0s"]);

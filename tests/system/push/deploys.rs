@@ -39,7 +39,7 @@ fn branches_are_environments_and_a_failed_one_does_not_move() {
     );
     assert_has(
         &said,
-        &["icefield.star:1", "typo (the declaration cannot be used)", "shop/web/1> no database", "going back"],
+        &["icefield.star:1", "typo (the declaration cannot be used)", "shop/web/1> no database", "rolling back to"],
     );
     let branches = ["main", "feature/X", "typo"].map(|branch| anna.branch("shop", branch));
     assert_eq!(branches, [Some(first.clone()), Some(good.clone()), None]);

@@ -142,7 +142,7 @@ fn a_clock_that_runs_fast_raises_an_alarm() {
     let token = cluster.token(&["auth", "join-token", "create", "--node", "n2"]);
     cluster.agent_in("n2", &["s1"], &["--join", &token], &fast);
     until_listed(&cluster.environment, "n2", &["% faster than its server's"]);
-    wait_for("its event", || cluster.environment.ok(["events"]).contains("leases tolerate only 2% drift"));
+    wait_for("its event", || cluster.environment.ok(["events"]).contains("leases tolerate 2% drift"));
     assert_eq!(cluster.environment.json(["status", "--json"])["conditions"][0]["kind"], "clock-skew");
 }
 
