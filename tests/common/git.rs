@@ -148,7 +148,7 @@ impl Pusher {
     /// Returns the commit of a branch in the cluster.
     pub(crate) fn branch(&self, repository: &str, branch: &str) -> Option<String> {
         let listed = self.git(&["ls-remote", &self.url(repository), &format!("refs/heads/{branch}")]);
-        assert!(listed.code == Some(0) || listed.stderr.contains("there is no repository"), "{listed:#?}");
+        assert!(listed.code == Some(0) || listed.stderr.contains("repository not found"), "{listed:#?}");
         listed.stdout.split_whitespace().next().map(str::to_owned)
     }
 }

@@ -57,14 +57,14 @@ fn hostile_repositories_are_refused() {
     let large = tree(&eve, &[("100644", "f", &blob(&"x".repeat(2 << 20)))]);
     refused(
         &(0..3).fold(large, |below, _| tree(&eve, &digits.map(|name| ("40000", name, &*below)))),
-        "more than 1024 MiB",
+        "exceed 1024 MiB",
     );
     for (name, reason) in [("..", "hasDotdot"), (".git", "hasDotgit"), (".GIT", "hasDotgit"), ("a/b", "fullPathname")] {
         refused(&tree(&eve, &[("40000", name, &inner)]), reason);
     }
     refused(&tree(&eve, &[("120000", "a", &blob("/etc")), ("40000", "a", &inner)]), "duplicateEntries");
     refused(&tree(&eve, &[("120000", "icefield.star", &blob("/etc/passwd"))]), "points outside the repository");
-    refused(&tree(&eve, &[("120000", "a", &blob(".")), ("120000", "b", &blob("a/.."))]), "b → a/.. leads out");
+    refused(&tree(&eve, &[("120000", "a", &blob(".")), ("120000", "b", &blob("a/.."))]), "b → a/.. points outside");
     refused(&tree(&eve, &[("160000", "vendor", &commit(&inner))]), "vendor is a submodule");
 
     let good = commit(&tree(&eve, &[("100644", "icefield.star", &blob(""))]));
@@ -90,10 +90,10 @@ fn hostile_repositories_are_refused() {
         &[0; 20],
         b"\x78\x01\x01\x07\0\xf8\xff\x01\x80\x80\x80\x80\x80\x20\x0a\x2e\x02\xa2",
     ];
-    assert_has(&raw_push(&eve, "refs/heads/main", &good, &delta.concat()), &["sent as a delta has 1048576 MiB"]);
+    assert_has(&raw_push(&eve, "refs/heads/main", &good, &delta.concat()), &["sent as a delta is 1048576 MiB"]);
     let zeros =
         eve.feed(&["-c", "alias.zeros=!head -c 300000000 /dev/zero | git hash-object -w --stdin", "zeros"], &[]);
-    refused(&tree(&eve, &[("100644", "zeros", &zeros)]), "its files explode");
+    refused(&tree(&eve, &[("100644", "zeros", &zeros)]), "its files expand");
 
     // A spec as JSON could name the files of others.
     let stored = "/icefield/packages/0123456789abcdfghijklmnpqrsvwxyz-0123456789abcdfghijk";

@@ -313,9 +313,9 @@ CA: text:sha256:1md7nfiwhigx1741y6n0cf0gcznbhhh2d6i5mkrmjhyp6f8389my
     #[test]
     fn parse_errors_are_reported() {
         let reported = |from: &str, to: &str| REAL.replace(from, to).parse::<NarInfo>().unwrap_err().to_string();
-        assert_eq!(reported("NarSize: 208\n", ""), "the field NarSize is missing");
+        assert_eq!(reported("NarSize: 208\n", ""), "field NarSize is missing");
         assert_eq!(reported("NarSize: 208", "NarSize: -1"), "NarSize: invalid size \"-1\"");
-        assert_eq!(reported("NarSize: 208", "NarSize: 208\nNarSize: 208"), "the field NarSize is there twice");
+        assert_eq!(reported("NarSize: 208", "NarSize: 208\nNarSize: 208"), "duplicate field NarSize");
         assert_eq!(reported("Compression: xz", "nonsense"), "line 3 is not of the form `Name: value`");
         assert!(reported("nar/199", "../nar/199").contains("must be a relative path inside the cache"));
         assert!(reported("nar/199", "http://other/nar/199").contains("must be a relative path inside the cache"));

@@ -160,7 +160,7 @@ fn bombs(user: &GitUser, address: &str, runs: usize) -> Result<(usize, TimeStati
         let verdict = read_list()?;
         times.push(start.elapsed());
         ssh.wait()?;
-        if !verdict.contains("explodes") {
+        if !verdict.contains("the tree is too large") {
             return Err(format!("the verdict is {verdict:?}").into());
         }
     }

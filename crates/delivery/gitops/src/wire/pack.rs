@@ -232,9 +232,9 @@ mod tests {
 
     #[test]
     fn pack_bomb_is_rejected() {
-        assert!(rejection(&pack(&[delta(1 << 40)])).contains("sent as a delta has 1048576 MiB"));
-        assert!(rejection(&pack(&vec![delta(MAX_DELTA_SIZE); 12])).contains("deltas explode"));
-        assert!(rejection(&pack(&[entry(3, 1 << 30, &[], b"")])).contains("a file has 1024 MiB"));
+        assert!(rejection(&pack(&[delta(1 << 40)])).contains("sent as a delta is 1048576 MiB"));
+        assert!(rejection(&pack(&vec![delta(MAX_DELTA_SIZE); 12])).contains("deltas expand"));
+        assert!(rejection(&pack(&[entry(3, 1 << 30, &[], b"")])).contains("a file is 1024 MiB"));
         assert!(rejection(&pack(&[entry(3, 1, &[], &[0; 500_000])])).contains("corrupt"));
         assert!(rejection(&pack(&vec![entry(3, 1, &[], b"x"); 2_000])).contains("your quota"));
     }

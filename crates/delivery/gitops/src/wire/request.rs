@@ -161,9 +161,9 @@ mod tests {
     #[test]
     fn unbounded_request_is_rejected() {
         let one = "1".repeat(40);
-        assert!(read(&vec![format!("shallow {one}"); 200]).unwrap_err().to_string().contains("at most 100"));
+        assert!(read(&vec![format!("shallow {one}"); 200]).unwrap_err().to_string().contains("limited to 100"));
         let branches: Vec<String> = (0..200).map(|number| format!("{ZERO_ID} {one} refs/heads/b{number}")).collect();
-        assert!(read(&branches).unwrap_err().to_string().contains("at most 100"));
+        assert!(read(&branches).unwrap_err().to_string().contains("limited to 100"));
         for junk in [&b"0001"[..], b"zzzz", b"ffff", b"0005x"] {
             assert!(UpdateRequest::read(&mut &junk[..]).is_err());
         }
