@@ -39,12 +39,12 @@ fn what_has_failed_is_never_as_declared_until_it_does_well() {
 
     std::fs::write(&repaired, "").unwrap();
     let retried = environment.ok(["rollout", "retry", "db"]);
-    assert!(retried.contains("db is as the file declares it"), "{retried}");
+    assert!(retried.contains("db is up to date"), "{retried}");
     let done = apply(&environment, &file);
     assert_eq!(done.code, Some(0), "{done:#?}");
     let refused = environment.run(["rollout", "retry", "db"]);
     assert!(refused.stderr.contains("db is as declared"), "{refused:#?}");
-    assert!(apply(&environment, &file).stdout.contains("The cluster is as it declares"));
+    assert!(apply(&environment, &file).stdout.contains("The cluster matches the file"));
 }
 
 #[test]

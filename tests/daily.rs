@@ -106,7 +106,7 @@ fn a_service_stays_scaled_until_the_files_own_number_changes() {
 
     let more = environment.write("more.star", &shop(3, "debug"));
     let ended = apply(&environment, &more);
-    assert!(ended.code == Some(0) && ended.stdout.contains("goes by the file's 3 replicas again"), "{ended:#?}");
+    assert!(ended.code == Some(0) && ended.stdout.contains("reverts to the file's 3 replicas"), "{ended:#?}");
     assert_eq!(desired(), 3);
     environment.ok(["service", "scale", "web", "0"]);
     let nothing = environment.run(["service", "restart", "web"]);

@@ -46,7 +46,7 @@ fn a_database_is_taken_down_only_if_somebody_agrees() {
         assert!(lines.any(|line| line.contains(what) && line.contains(outcome)), "{what} {outcome}: {unasked:#?}");
     };
     reported("db/0", &down);
-    reported("log/", "a daemon's replica");
+    reported("log/", "this node's daemon replica");
     reported("web/", &format!("moves to {other}"));
     let preview = environment.json(["node", "drain", home, "--dry-run", "--json"]);
     let rows = preview["replicas"].as_array().unwrap();
@@ -76,12 +76,12 @@ fn a_drain_names_what_blocks_it_and_is_followed_for_a_while() {
     let cluster = DevCluster::start(&environment, &file, None);
     let late = environment.run(["node", "drain", "a", "--wait", "--timeout", "1s"]);
     assert_eq!(late.code, Some(4), "{late:#?}");
-    assert!(late.stdout.contains("cannot leave: spread node max 1 excludes b ("), "{late:#?}");
+    assert!(late.stdout.contains("cannot be evicted: spread node max 1 excludes b ("), "{late:#?}");
     assert!(
-        late.stderr.contains("node a is not empty after") && late.stderr.contains("the drain goes on"),
+        late.stderr.contains("node a is not empty after") && late.stderr.contains("the drain continues"),
         "{late:#?}"
     );
-    assert!(late.stderr.contains("cannot leave: spread node max 1"), "{late:#?}");
+    assert!(late.stderr.contains("cannot be evicted: spread node max 1"), "{late:#?}");
     let status = cluster.status();
     assert!(all_healthy(&status) && state(&status, "a") == "draining", "{status:#}");
     // The named rule was really the reason: without it, the drain finishes.

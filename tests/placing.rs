@@ -80,7 +80,7 @@ fn rebalancing_spreads_what_a_new_node_could_take() {
     let status = cluster.status();
     assert!(crowded(&status) == 2 && all_healthy(&status), "{status:#}");
     let again = environment.ok(["cluster", "rebalance", "--seconds", "1", "--yes"]);
-    assert!(again.contains("No better layout was found"), "{again}");
+    assert!(again.contains("No better placement was found"), "{again}");
     cluster.stop();
 }
 

@@ -95,7 +95,7 @@ fn everything_ends_with_the_client_and_with_the_replica(environment: &TestEnviro
     assert_eq!(client.wait().unwrap().code(), Some(137));
     let mut reported = String::new();
     client.stderr.take().unwrap().read_to_string(&mut reported).unwrap();
-    assert_eq!(reported, "web/0 has ended, and the command with it\n");
+    assert_eq!(reported, "web/0 stopped, which terminated the command\n");
 }
 
 /// Returns the two sides of a new terminal.

@@ -204,7 +204,7 @@ fn a_secret_reaches_its_node_and_is_nowhere_else() {
     assert_eq!(answer.code, Some(0), "{answer:#?}");
     assert_eq!(answer.stdout, "db-password is set (version 1)\n");
     let again = set(&cluster, &["db-password"], FIRST);
-    assert_eq!(again.stdout, "db-password has this value already (version 1)\n");
+    assert_eq!(again.stdout, "db-password is unchanged (version 1)\n");
     cluster.environment.ok(["apply", &file, "--yes"]);
     let status = cluster.until("all is healthy", &["status", "--json"], all_healthy);
     assert!(common::replicas(&status).iter().all(|replica| replica["message"].is_null()), "{status:#}");

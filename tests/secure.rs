@@ -74,7 +74,7 @@ fn machines_join_and_people_may_do_what_their_role_says() {
     let data = cluster.data("n1");
     let plain = ["agent", "--node", "n1", "--address", "127.77.0.9", "--data", data.to_str().unwrap(), "--server"];
     let reported = |url| cluster.environment.run([&plain[..], &[url]].concat());
-    refused(&reported("http://127.0.0.1:7700"), "has an identity, and never speaks plain HTTP");
+    refused(&reported("http://127.0.0.1:7700"), "has a certificate and cannot use plain HTTP");
     refused(&reported("http://10.9.9.9:7700"), "write https://10.9.9.9:7700");
     let id = taken.split('.').nth(1).unwrap();
     cluster.environment.ok(["auth", "join-token", "revoke", id]);
@@ -171,7 +171,7 @@ fn machines_join_and_people_may_do_what_their_role_says() {
     for words in ["user fred", "user vera", "join token", "refused: permission denied: restricted to the role admin", "node/n1"] {
         assert!(audit.contains(words), "{words:?} is not in {audit}");
     }
-    assert!(cluster.environment.ok(["cluster", "audit", "verify"]).contains("follow each other"));
+    assert!(cluster.environment.ok(["cluster", "audit", "verify"]).contains("form an intact hash chain"));
     let kept = cluster.data("s1").join("audit.jsonl");
     let last = cluster.environment.json(["cluster", "audit", "-n", "1", "--json"])["entries"][0]["number"].clone();
     wait_for("the file of the audit log", || {

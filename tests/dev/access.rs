@@ -76,7 +76,7 @@ fn a_second_cluster_on_the_same_data_is_refused() {
     let cluster = DevCluster::start(&environment, &file, Some(&data));
     let second = environment.run(["dev".as_ref(), file.as_os_str(), "--data".as_ref(), data.as_os_str()]);
     assert_eq!(second.code, Some(1));
-    assert!(second.stderr.contains("already runs"), "{second:#?}");
+    assert!(second.stderr.contains("is already running"), "{second:#?}");
     cluster.stop();
 }
 
@@ -153,7 +153,7 @@ fn a_cluster_obeys_only_who_has_its_token() {
     }
     let agent = ["agent", "--node", "a", "--address", "127.0.0.1", "--data", "agent", "--server", api];
     let refused = other.run(agent);
-    assert!(refused.code == Some(1) && refused.stderr.contains("requires its token"), "{refused:#?}");
+    assert!(refused.code == Some(1) && refused.stderr.contains("requires a token"), "{refused:#?}");
     let rebound = request_with(&format!("{api}/v1/status"), "GET", "Origin: http://evil.example\r\n", "");
     assert_eq!(rebound.0, 403);
 

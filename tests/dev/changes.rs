@@ -96,7 +96,7 @@ fn a_saved_plan_is_applied_only_while_it_is_what_would_happen() {
     save("4");
     let defined =
         environment.run(["apply".as_ref(), plan.as_os_str(), "--yes".as_ref(), "-D".as_ref(), "replicas=9".as_ref()]);
-    assert!(defined.stderr.contains("-D, --only and --stack change nothing"), "{defined:#?}");
+    assert!(defined.stderr.contains("-D, --only and --stack cannot be used with a saved plan"), "{defined:#?}");
     environment.ok(apply);
     cluster.until("four replicas are healthy", |status| all_healthy(status) && replicas(status).len() == 4);
     cluster.stop();

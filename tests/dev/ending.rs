@@ -77,6 +77,6 @@ fn a_file_has_one_cluster_unless_a_directory_is_named() {
     let file = environment.write("icefield.star", SLEEPERS);
     let cluster = DevCluster::start(&environment, &file, None);
     let again = environment.run(["dev".as_ref(), file.as_os_str(), "--detach".as_ref()]);
-    assert!(again.code == Some(1) && again.stderr.contains("a dev cluster already runs"), "{again:#?}");
+    assert!(again.code == Some(1) && again.stderr.contains("a dev cluster is already running"), "{again:#?}");
     cluster.stop();
 }

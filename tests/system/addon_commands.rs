@@ -32,7 +32,7 @@ fn an_addon_refuses_commands_that_are_not_for_its_platform() {
     for (command, message) in [
         ("nomad apply", "icefield apply --on nomad"),
         ("kubernetes status --on nomad", "not a command of icefield-kubernetes"),
-        ("explain web --on nomad", "does not work --on nomad"),
+        ("explain web --on nomad", "is not supported with --on nomad"),
         ("compile --target kubernetes --out out --kubernetes-version 1.2", "not a release of Kubernetes"),
     ] {
         let outcome = environment.run(command.split(' '));

@@ -114,7 +114,7 @@ fn after_two_days_replicas_are_ordered_before_the_rush() {
     // A plan is outdated by each change of the number, and there is nothing to reserve during a rush.
     wait_for("room for the next rush", || {
         let plan = environment.run(["cluster", "rebalance", "--seconds", "1", "--ahead", "20s", "--yes"]).stdout;
-        plan.contains("to reserve: room for") && environment.ok(["status"]).contains("reserved: room for")
+        plan.contains("to reserve: capacity for") && environment.ok(["status"]).contains("reserved: capacity for")
     });
     let replay = environment.ok(["service", "replay", "web", "--days", "3"]);
     assert!(

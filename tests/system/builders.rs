@@ -148,7 +148,7 @@ fn nodes_with_a_label_build() {
     assert!(printed.contains("Permission denied") || printed.contains("cannot connect"), "{printed}");
     let output = build("role=none");
     let printed = String::from_utf8_lossy(&output.stderr);
-    assert!(printed.contains("no node that is ready has the label role=none"), "{printed}");
+    assert!(printed.contains("no ready node has the label role=none"), "{printed}");
     drop(builder);
     cluster.stop();
 }

@@ -158,7 +158,7 @@ fn a_key_is_made_once_and_nobody_else_reads_it() {
     assert_eq!(mode & 0o777, 0o600);
     let again = environment.run(["cache", "key", "generate", "shop-1", "--out", "key"]);
     assert_eq!(again.code, Some(1));
-    assert!(again.stderr.contains("is there already"), "{}", again.stderr);
+    assert!(again.stderr.contains("already exists"), "{}", again.stderr);
     let strange = environment.run(["cache", "key", "generate", "a b", "--out", "other"]);
     assert!(strange.stderr.contains("no spaces in the name"), "{}", strange.stderr);
     assert!(!environment.path("other").exists());
@@ -184,7 +184,7 @@ fn a_directory_is_filled_served_verified_and_cleaned_up() {
         environment.json(["cache", "push", &path, "--to", "cache", "--store-root", root, "--key", "key", "--json"]);
     assert_eq!((pushed["sent"].as_array().unwrap().len(), pushed["there"].as_u64()), (1, Some(0)));
     let again = environment.ok(["cache", "push", &path, "--to", "cache", "--store-root", root, "--key", "key"]);
-    assert_eq!(again, "0 paths sent (0 B), 1 there already\n");
+    assert_eq!(again, "0 paths sent (0 B), 1 already present\n");
     let serving = Serving::start(&environment, &["--dir", "cache"]);
     let info =
         environment.json(["cache", "info", &path, "--from", &serving.url(), "--trusted-key", public.trim(), "--json"]);
@@ -260,7 +260,7 @@ fn a_server_that_is_killed_within_an_upload_shows_nothing_of_it() {
     assert_eq!(environment.run(["cache", "verify", "--dir", "cache"]).code, Some(0));
     let second = environment.run(["cache", "serve", "--listen", "127.0.0.1:0", "--dir", "cache", "--tokens", "tokens"]);
     assert!(
-        second.code == Some(1) && second.stderr.contains("one `icefield cache serve` at a time"),
+        second.code == Some(1) && second.stderr.contains("one `icefield cache serve` can write to a directory at a time"),
         "{}",
         second.stderr
     );

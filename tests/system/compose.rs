@@ -84,7 +84,7 @@ fn a_directory_with_a_compose_file_is_recognised() {
     assert!(outcome.stdout.contains("cluster(\"shop\")"), "{outcome:#?}");
     assert!(outcome.stderr.contains("note: web: privileged is not converted"), "{outcome:#?}");
     let outcome = environment.run(["import", "shop", "--out", "icefield.star"]);
-    assert!(outcome.code != Some(0) && outcome.stderr.contains("is not beside"), "{outcome:#?}");
+    assert!(outcome.code != Some(0) && outcome.stderr.contains("is not in the same directory as"), "{outcome:#?}");
     assert!(fs::metadata(environment.path("icefield.star")).is_err());
 }
 

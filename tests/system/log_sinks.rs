@@ -147,7 +147,7 @@ fn a_sink_that_misbehaves_gets_everything_in_the_end() {
     loki.set(Mood::Busy);
     write(&cluster, 100..200);
     let note = |cluster: &SecureCluster| cluster.environment.ok(["status"]);
-    wait_for("the status tells", || note(&cluster).contains("log sink central gets nothing: "));
+    wait_for("the status tells", || note(&cluster).contains("log sink central is failing: "));
     assert!(note(&cluster).contains("503 Service Unavailable: busy"), "{}", note(&cluster));
     // The next agent continues where the last one was.
     cluster.kill("n1");

@@ -181,7 +181,7 @@ fn dev_builds_serves_and_goes_back() {
     cluster.until("dev has said so", |_| {
         let logs = walk(&log).into_iter().filter(|path| path.ends_with("dev.log"));
         let printed: String = logs.map(|log| fs::read_to_string(log).unwrap()).collect();
-        printed.contains("no-such-thing") && printed.contains("the cluster stays as it was")
+        printed.contains("no-such-thing") && printed.contains("the cluster is unchanged")
     });
     assert_eq!(pid(&changed, "web"), pid(&cluster.status(), "web"));
 
@@ -285,10 +285,10 @@ fn configurations_of_a_flake_become_nodes() {
     let outcome = import();
     let printed = outcome.stderr;
     assert_eq!(outcome.code, Some(1), "{printed}");
-    assert!(printed.contains("1 of 3 configurations could not be evaluated; they are left out"), "{printed}");
+    assert!(printed.contains("1 of 3 configurations could not be evaluated; they are skipped"), "{printed}");
     assert!(printed.contains("there is no such option"), "{printed}");
     let text = fs::read_to_string(&file).unwrap();
-    assert!(text.contains("# \"broken\" is left out"), "{text}");
+    assert!(text.contains("# \"broken\" is skipped"), "{text}");
     assert!(text.contains("base(\"web\", flake = \"./infra#web\")"), "{text}");
     assert!(
         text.contains("node(\"web\", base = \"web\", address = \"10.0.0.1\", cpu = 2, memory = \"1GiB\")"),

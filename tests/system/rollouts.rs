@@ -198,7 +198,7 @@ fn no_call_fails_while_a_surge_or_green_replaces_what_serves() {
         let again = environment.run(["rollout", "undo", "web"]);
         assert_eq!(again.code, Some(1), "{again:#?}");
         let nowhere = environment.run(["rollout", "undo", "web", "--to", "0123"]);
-        assert!(nowhere.code == Some(1) && nowhere.stderr.contains("no revision of web is kept"), "{nowhere:#?}");
+        assert!(nowhere.code == Some(1) && nowhere.stderr.contains("web has no earlier revision"), "{nowhere:#?}");
         cluster.stop();
     }
 }

@@ -72,7 +72,7 @@ fn machines_join_and_are_drained_before_they_are_replaced_or_destroyed() {
     // The cloud has only two, and the cluster does not declare any yet.
     let sold_out = cloud.cluster.environment.write("cloud/web-3.sold-out", "");
     let partial = cloud.run("machine apply --yes");
-    assert!(partial.code == Some(1) && partial.stderr.contains("2 of 3 machines made; missing: web-3"), "{partial:#?}");
+    assert!(partial.code == Some(1) && partial.stderr.contains("2 of 3 machines created; missing: web-3"), "{partial:#?}");
     fs::remove_file(sold_out).unwrap();
     cloud.cluster.until_heard(&["web-1", "web-2"]);
     let first = cloud.pid("web-1");
@@ -121,14 +121,14 @@ fn neither_data_nor_the_machines_of_a_lost_state_are_given_up() {
     let token = fs::read_to_string(other.data("s1").join("admin-token")).unwrap();
     let shrink = ["machine", "apply", "--yes", "-Dcount=0", "--server", &other.url("s1")];
     let elsewhere = cloud.cluster.run_as(token.trim(), &shrink);
-    assert!(elsewhere.stderr.contains("the machines were made for the cluster at"), "{elsewhere:#?}");
+    assert!(elsewhere.stderr.contains("the machines were created for the cluster at"), "{elsewhere:#?}");
     fs::remove_file(cloud.cluster.environment.path("home/infrastructure/shop/cluster.json")).unwrap();
     let elsewhere = cloud.cluster.run_as(token.trim(), &shrink);
-    assert!(elsewhere.stderr.contains("web-1 may serve in another cluster"), "{elsewhere:#?}");
+    assert!(elsewhere.stderr.contains("web-1 may belong to another cluster"), "{elsewhere:#?}");
 
     fs::remove_dir_all(cloud.cluster.environment.path("home/infrastructure")).unwrap();
     let doubled = cloud.run("machine apply --yes -D count=1");
-    assert!(doubled.code == Some(1) && doubled.stderr.contains("not in Terraform's state: web-1"), "{doubled:#?}");
+    assert!(doubled.code == Some(1) && doubled.stderr.contains("not in the Terraform state: web-1"), "{doubled:#?}");
 }
 
 /// Workers of a Kubernetes that is not there, so that no cluster is needed.
@@ -163,7 +163,7 @@ fn a_large_pool_has_further_states_which_go_when_it_shrinks() {
 
     let undrained = environment.run(["machine", "apply", "--yes", "-Dcount=500"]);
     assert!(undrained.stdout.starts_with("- k-501: 1 machine, destroyed"), "{undrained:#?}");
-    assert!(undrained.code == Some(1) && undrained.stderr.contains("cannot be asked to drain k-501"), "{undrained:#?}");
+    assert!(undrained.code == Some(1) && undrained.stderr.contains("cannot reach Kubernetes to drain k-501"), "{undrained:#?}");
     environment.ok(["machine", "apply", "--yes", "-Dcount=500", "--force"]);
     assert_eq!(state(&environment, "k-501")["resources"], json!([]));
     assert_eq!(state(&environment, "main")["resources"], main["resources"]);

@@ -133,7 +133,7 @@ fn whoever_has_the_authoritys_key_can_pass_for_nobody() {
     let own = Client::over(http(held(&cluster.data("s2")).bundle, held(&cluster.data("s2")).credential), [url]);
     assert!(refusal(run(own.move_server("s1", &evil))).contains("a server speaks only for itself"));
     let nowhere = ServerMove { api: "https://s2@evil.example".into() };
-    assert!(refusal(run(own.move_server("s2", &nowhere))).contains("is not the URL of a server"));
+    assert!(refusal(run(own.move_server("s2", &nowhere))).contains("invalid server URL"));
 }
 
 #[test]

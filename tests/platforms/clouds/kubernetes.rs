@@ -107,7 +107,7 @@ fn workers_register_under_the_names_of_their_seeds() {
     environment.write("icefield.star", &format!("{file}{lured}"));
     environment.ok(["compile", "--target", "nix", "--out", "out"]);
     let seed = |pool| ["machine", "seed", pool, "--file", ".", "--out", "seeds"];
-    assert!(environment.run(seed("workers")).stderr.contains("the control plane's seed comes first"));
+    assert!(environment.run(seed("workers")).stderr.contains("create the control plane's seed first"));
     environment.ok(seed("control"));
     environment.ok(seed("workers"));
     let read = |node: &str| fs::read_to_string(environment.path(&format!("seeds/{node}/seed.json"))).unwrap();
@@ -120,7 +120,7 @@ fn workers_register_under_the_names_of_their_seeds() {
     let _control = boot(&environment, (&hosts, 1), programs, "control-1");
     until_logged(&environment, "control-1", "exit code 6");
     let _lured = boot(&environment, (&hosts, 3), programs, "lured-1");
-    until_logged(&environment, "workers-2", "this machine is workers-2 of Kubernetes");
+    until_logged(&environment, "workers-2", "this machine is Kubernetes node workers-2");
     until_logged(&environment, "lured-1", "none of the public keys");
 
     // kubeadm is done when the kubelet has its certificate, which is a moment before it registers.

@@ -78,7 +78,7 @@ pool("web", count = var("count", default = 2), machine = aws(type = var("type", 
     environment.write("icefield.star", file);
     let made = environment.run(["machine", "apply", "--yes", "--timeout=1s"]);
     assert!(
-        made.code == Some(4) && made.stderr.contains("paid for, and not joined within 1s: web-1, web-2"),
+        made.code == Some(4) && made.stderr.contains("billed but did not join within 1s: web-1, web-2"),
         "{made:#?}"
     );
     let state =

@@ -19,7 +19,7 @@ fn the_shop_runs_is_updated_and_goes_back() {
     assert_has(&lab.expect(1, &apply), &["shop/store-password", "set ICEFIELD_SECRET_STORE_PASSWORD"]);
     lab.environment.set("ICEFIELD_SECRET_STORE_PASSWORD", "hunter2");
     let first = lab.expect(0, &apply);
-    assert_has(&first, &["NOT ENCRYPTED", "Gateway is LEFT OUT", "api: waits for", "all is as declared"]);
+    assert_has(&first, &["NOT ENCRYPTED", "Gateway is LEFT OUT", "api: waits for", "rollout complete"]);
     assert!(!first.contains("hunter2"));
     let created =
         |service| lab.pods(service).iter().map(|pod| text(&pod["metadata"]["creationTimestamp"]).to_owned()).min();

@@ -162,7 +162,7 @@ fn one_image_becomes_three_nodes_by_three_forms_of_nocloud() {
     assert!(
         computer
             .create(&["--count=2", "--seed=kernel", "--no-wait", "--", "-rtc", "base=2037-01-01"])
-            .contains("is as before")
+            .contains("is unchanged")
     );
     computer.create(&["--seed=serial"]);
     let urls = computer.serving(|_| true);
@@ -260,12 +260,12 @@ fn machines_join_by_credentials_and_are_installed_and_upgraded_by_ssh() {
     computer.version("second", "# second");
     let outcome = upgrade("second");
     assert!(outcome.code == Some(0) && outcome.stdout.contains("2 machines upgraded"), "{outcome:#?}");
-    assert!(upgrade("second").stdout.contains("2 had this program already"));
+    assert!(upgrade("second").stdout.contains("2 already up to date"));
     assert_eq!(processes(), before, "replicas keep running");
 
     computer.version("broken", r#"[ "$1" = agent ] && [ "$(uname -n)" = web-2 ] && exit 1 # broken"#);
     let outcome = upgrade("broken");
-    assert!(outcome.code == Some(3) && outcome.stdout.contains("web-2 has gone back"), "{outcome:#?}");
+    assert!(outcome.code == Some(3) && outcome.stdout.contains("web-2 is rolled back"), "{outcome:#?}");
     assert!(installed(2).contains("second") && installed(1).contains("broken"), "the only server cannot go back");
 
     // A node becomes a server, too. A server that does not come up goes back before the next one is touched.
@@ -276,6 +276,6 @@ fn machines_join_by_credentials_and_are_installed_and_upgraded_by_ssh() {
     });
     computer.version("no-server", r#"[ "$1" = server ] && exit 1 # no-server"#);
     let outcome = upgrade("no-server");
-    assert!(outcome.code == Some(3) && outcome.stdout.matches("has gone back").count() == 1, "{outcome:#?}");
+    assert!(outcome.code == Some(3) && outcome.stdout.matches("is rolled back").count() == 1, "{outcome:#?}");
     assert!((1..=2).all(|number| !installed(number).contains("no-server")));
 }

@@ -193,9 +193,9 @@ fn the_mixed_example_serves_from_each_kind_and_heals_it() {
     let _cluster = DevCluster::running_already(&environment);
     let said = environment.ok(["dev".as_ref(), example("mixed").as_os_str(), "--detach".as_ref()]);
     for line in [
-        "closure is left out: it needs Nix",
-        "container is left out: it needs Podman",
-        "machine is left out: it needs Podman, QEMU",
+        "closure is skipped: it needs Nix",
+        "container is skipped: it needs Podman",
+        "machine is skipped: it needs Podman, QEMU",
     ] {
         assert!(said.contains(line), "{said}");
     }

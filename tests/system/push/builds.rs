@@ -65,7 +65,7 @@ fn nix_builds_in_a_sandbox_within_its_limits() {
         ("icefield.star", STARLARK),
         ("web.nix", &format!("throw (builtins.readFile {})", token.display())),
     ]);
-    let said = anna.refused("shop", "main", "the build has failed");
+    let said = anna.refused("shop", "main", "the build failed");
     assert!(!said.contains(fs::read_to_string(token).unwrap().trim()), "{said}");
     for (script, reason) in [
         ("echo main.c:3: no such type; exit 1", "main.c:3: no such type"),

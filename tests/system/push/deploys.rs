@@ -21,7 +21,7 @@ fn branches_are_environments_and_a_failed_one_does_not_move() {
     let said = anna.push("shop", "main");
     assert_has(
         &said,
-        &["found icefield.star", "left out", "place on node-", "✓ shop/web/0 is healthy", "✓ shop is as declared"],
+        &["found icefield.star", "left out", "place on node-", "✓ shop/web/0 is healthy", "✓ shop is deployed"],
     );
     anna.push("shop", "-o set=mark=-one main:feature/X");
     assert_eq!([log("shop/web"), log("shop-feature-x/web")], ["production\n", "feature-x-one\n"]);
@@ -35,11 +35,11 @@ fn branches_are_environments_and_a_failed_one_does_not_move() {
     let said = anna.refused(
         "shop",
         &format!("{crashing}:main {good}:feature/X {mistaken}:refs/heads/typo"),
-        "the rollout has failed",
+        "the rollout failed",
     );
     assert_has(
         &said,
-        &["icefield.star:1", "typo (the declaration cannot be used)", "shop/web/1> no database", "rolling back to"],
+        &["icefield.star:1", "typo (cannot evaluate the config)", "shop/web/1> no database", "rolling back to"],
     );
     let branches = ["main", "feature/X", "typo"].map(|branch| anna.branch("shop", branch));
     assert_eq!(branches, [Some(first.clone()), Some(good.clone()), None]);
@@ -47,13 +47,13 @@ fn branches_are_environments_and_a_failed_one_does_not_move() {
     anna.commit(&[("icefield.star", &declaring("x").replace("16MiB", "64GiB"))]);
     anna.refused("shop", "main", "64GiB");
 
-    assert_has(&anna.push("shop", &format!("-o no-wait {good}:main")), &["goes on by itself"]);
+    assert_has(&anna.push("shop", &format!("-o no-wait {good}:main")), &["continues in the background"]);
     assert_has(
         &anna.ssh(&[], "status").stdout,
         &[&format!("shop · commit {}", &good[..8]), "mark=-one", "shop-feature-x/web/0"],
     );
     cluster.until("it is rolled out", |status| status["services"][1]["rollout"]["state"] == "done");
-    assert_has(&anna.ssh(&[], "rollback shop").stdout, &["✓ shop is back at its earlier release"]);
+    assert_has(&anna.ssh(&[], "rollback shop").stdout, &["✓ shop is rolled back"]);
     assert_eq!((anna.branch("shop", "main"), log("shop/web")), (Some(first), "production\n".into()));
     assert_has(&anna.ssh(&[], "rollback shop").stderr, &["no earlier release"]);
 
@@ -86,7 +86,7 @@ fn a_repository_without_a_declaration_gets_one_that_can_be_committed() {
             said.split("┈┈┈").nth(1).unwrap().lines().skip(1).map(|line| line.trim_start_matches("remote:").trim_end());
         let shown: Vec<&str> = shown.map(|line| line.strip_prefix(' ').unwrap_or(line)).collect();
         anna.commit(&[&files[..], &[("icefield.star", &shown.join("\n"))]].concat());
-        assert_has(&anna.push(name, "main"), &["found icefield.star", "nothing changes"]);
+        assert_has(&anna.push(name, "main"), &["found icefield.star", "no changes"]);
     }
     anna.commit(&[("package.json", r#"{"scripts": {"start": "node ."}, "dependencies": {"express": "5"}}"#)]);
     assert_has(&anna.push("node", "-o dry-run main"), &["npm install && npm start", "+ service node/web"]);
@@ -113,7 +113,7 @@ fn a_canary_that_waits_for_a_person_goes_on_with_confirm() {
     let canary =
         |version| declaring(version).replace("update = rolling(", "replicas = 2, update = canary(manual_promotion = True, ");
     for (version, options, expected) in
-        [("a", "", "is as declared"), ("b", "-o confirm", "confirmed the canary"), ("c", "", "rollout promote")]
+        [("a", "", "is deployed"), ("b", "-o confirm", "promoted the canary"), ("c", "", "rollout promote")]
     {
         let commit = anna.commit(&[("icefield.star", &canary(version))]);
         assert_has(&anna.push("shop", &format!("{options} main")), &[expected]);

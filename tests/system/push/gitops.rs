@@ -107,7 +107,7 @@ fn a_gitops_source_is_applied_and_its_drift_healed_or_proposed() {
         "deploy/icefield.star",
         "service(\"web\", run = exec([\"false\"]), update = rolling(deadline = \"3s\"))",
     )]);
-    assert_has(&following.round("failed"), &["the rollout has failed"]);
+    assert_has(&following.round("failed"), &["the rollout failed"]);
     let history = environment.ok(["cluster", "history", "-s", "shop"]);
     following.round("failed");
     assert_eq!(

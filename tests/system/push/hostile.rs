@@ -106,7 +106,7 @@ fn hostile_repositories_are_refused() {
             r#"{{"schema": 1, "cluster": "dev", "services": {{"shop/web": {{"namespace": "shop", "unit": {unit}}}}}}}"#
         ),
     )]);
-    eve.refused("shop", "main", "was not made from this commit");
+    eve.refused("shop", "main", "was not built from this commit");
     assert_has(&environment.ok(["git", "list"]), &["no repository"]);
 
     hooks_do_not_run(&environment, &eve);

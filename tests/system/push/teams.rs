@@ -129,7 +129,7 @@ fn a_push_whose_endpoint_dies_is_taken_back() {
     endpoint(&mut cluster, "s1");
     assert_eq!(anna.branch("shop", "main"), Some(good));
     anna.commit(&[("icefield.star", &declaring("good")), ("README", "")]);
-    assert_has(&anna.push("shop", "-o dry-run main"), &["nothing changes"]);
+    assert_has(&anna.push("shop", "-o dry-run main"), &["no changes"]);
     wait_for("the old release", || runs(&cluster, "good"));
 }
 
@@ -197,7 +197,7 @@ fn a_push_survives_its_server_and_any_other_one_goes_on() {
     };
     anna.commit(&[("icefield.star", &declaring("by-https"))]);
     assert_has(&by_https("guess", &["push", "main"]).stderr, &["Authentication failed"]);
-    assert_has(&by_https(&token, &["push", "main"]).stderr, &["✓ shop is as declared", "main -> main"]);
+    assert_has(&by_https(&token, &["push", "main"]).stderr, &["✓ shop is deployed", "main -> main"]);
     assert_eq!(by_https(&token, &["clone", "../other"]).code, Some(0));
 }
 
@@ -233,7 +233,7 @@ fn the_systems_sshd_passes_users_on_by_their_keys() {
     wait_for("sshd", || TcpStream::connect(&address).is_ok());
     let url = |repository| format!("ssh://root@{address}/{repository}");
     let commit = anna.commit(&[("icefield.star", &declaring("a"))]);
-    assert_has(&anna.git(&["push", &url("shop"), "main"]).stderr, &["✓ shop is as declared"]);
+    assert_has(&anna.git(&["push", &url("shop"), "main"]).stderr, &["✓ shop is deployed"]);
     assert_has(&anna.ok(&["ls-remote", &url("shop")]), &[&commit]);
     assert_has(&anna.git(&["push", &url("bank"), "main"]).stderr, &["may only use namespaces shop"]);
     assert_has(&anna.ssh(&["-l", "root"], "id").stderr, &["unrecognized subcommand"]);

@@ -169,7 +169,7 @@ node("db", base = "db", cpu = "1500m", memory = "1GiB")
 "##;
         let text = text.text().unwrap();
         assert!(text.ends_with(expected), "{text}");
-        assert!(text.contains("# \"broken\" is left out"));
+        assert!(text.contains("# \"broken\" is skipped"));
     }
 
     #[test]
@@ -177,7 +177,7 @@ node("db", base = "db", cpu = "1500m", memory = "1GiB")
         let none: &[&str] = &[];
         let error = imported(&[("a_b", "x", none), ("a.b", "x", none)]).text().unwrap_err();
         assert!(error.contains("would both be the node a-b"), "{error}");
-        assert!(imported(&[("__", "x", none)]).text().unwrap_err().contains("could name a node"));
+        assert!(imported(&[("__", "x", none)]).text().unwrap_err().contains("cannot derive a node name"));
     }
 
     #[test]

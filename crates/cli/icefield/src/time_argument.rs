@@ -56,7 +56,7 @@ mod tests {
         assert_eq!(read("2026-12-22 18:30"), "22 18:30:00");
         assert_eq!(read("2026-12-24T10:00:00Z"), "24 11:00:00");
         for bad in ["", "yesterday", "-2h", "25:00", "2026-13-01", "2h ago"] {
-            assert!(moment(bad, &now).unwrap_err().contains("is no time"), "{bad}");
+            assert!(moment(bad, &now).unwrap_err().contains("invalid time"), "{bad}");
         }
     }
 }

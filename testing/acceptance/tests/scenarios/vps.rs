@@ -137,11 +137,11 @@ mod platforms {
         let rejoin = format!("icefield install --rejoin --yes --server https://{VPS}:7700 --token @token");
         shell.run(&rejoin);
         let refusal = shell.try_run(&rejoin).unwrap_err();
-        assert!(refusal.contains("has joined with this token before"), "{refusal}");
+        assert!(refusal.contains("has already used this join token"), "{refusal}");
         let refusal = shell.try_run(install_other).unwrap_err();
         assert!(refusal.contains("--rejoin lets it join"), "{refusal}");
         shell.run(&format!("{install_other} --rejoin"));
-        wait_for("the other server", || shell.try_run("icefield cluster member list | grep 'other.*answers'"));
+        wait_for("the other server", || shell.try_run("icefield cluster member list | grep 'other.*alive'"));
         wait_for("the services", || shell.try_run("icefield apply --yes"));
         assert_eq!(shell.run("icefield exec store -- sh -c 'cat $VOLUME_DATA/file'"), "kept\n");
     }

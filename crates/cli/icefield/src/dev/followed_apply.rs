@@ -97,11 +97,11 @@ mod tests {
         assert_eq!(apply.updates(&status([HEALTHY, HEALTHY], RolloutState::RollingBack)), None);
         let rolled_back = status([HEALTHY, HEALTHY], RolloutState::RolledBack);
         let updates = apply.updates(&rolled_back).unwrap();
-        assert!(updates.ends_with("not all is as declared:\n  web: rolled back, because it broke"), "{updates}");
+        assert!(updates.ends_with("the rollout failed:\n  web: rolled back, because it broke"), "{updates}");
         assert_eq!(apply.updates(&rolled_back), None);
         // Someone has tried it again, and now it works.
         let updates = apply.updates(&status([HEALTHY, HEALTHY], RolloutState::Done)).unwrap();
-        assert!(updates.contains("all is as declared, after"), "{updates}");
+        assert!(updates.contains("rollout complete, after"), "{updates}");
         assert_eq!(apply.updates(&rolled_back), None);
     }
 
@@ -112,7 +112,7 @@ mod tests {
         let mut apply = followed(PROGRESS_NOTICE_DELAY);
         assert!(apply.is_overdue());
         let updates = apply.updates(&under_way).unwrap();
-        assert!(updates.contains("still going on after") && updates.contains("web: 1/2"), "{updates}");
+        assert!(updates.contains("still in progress after") && updates.contains("web: 1/2"), "{updates}");
         assert!(!apply.is_overdue() && apply.updates(&under_way).is_none());
     }
 

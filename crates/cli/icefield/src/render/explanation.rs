@@ -237,7 +237,7 @@ mod tests {
         assert!(shown(vec![explained]).contains("front-2-in-zone-b would be better by 6.40 points now."));
         let mut only = placed(0);
         only.explanation.alternatives.clear();
-        assert!(shown(vec![only]).contains("front-1 is the only node that can take it."));
+        assert!(shown(vec![only]).contains("front-1 is the only eligible node."));
     }
 
     #[test]

@@ -157,6 +157,6 @@ mod tests {
 
         The layout costs 120.50 points; 2 moves would make that 90.00: 30.50 less (25.3 %).
         ");
-        assert_snapshot!(shown(90.0, Vec::new()), @"No better layout was found. The present one costs 120.50 points.");
+        assert_snapshot!(shown(90.0, Vec::new()), @"No better placement was found. The current one costs 120.50 points.");
     }
 }

@@ -24,7 +24,7 @@ mod tests {
             stale(&Stale { version: StateVersion::new(7), last_leader_contact }, Timestamp::from_millis(65_400))
         };
         let known = heard(Some(Timestamp::from_millis(1_000)));
-        assert!(known.contains("version 7; that server last heard of a leader 64s ago"), "{known}");
-        assert!(heard(None).contains("no leader since it was started"));
+        assert!(known.contains("version 7; its last leader contact was 64s ago"), "{known}");
+        assert!(heard(None).contains("no leader contact since it started"));
     }
 }

@@ -127,7 +127,7 @@ mod tests {
         assert!(!listed(&[Some(day(190))]).contains("days"));
         assert!(listed(&[None]).contains("forever"));
         assert!(listed(&[]).contains("expired"));
-        assert!(token_end(day(100) + Millis::new(1), day(100)).contains("ends within an hour"));
+        assert!(token_end(day(100) + Millis::new(1), day(100)).contains("expires within an hour"));
         assert!(token_end(day(100) + Millis::new(7_200_000), day(100)).contains("ends in 2 hours"));
     }
 }
