@@ -48,7 +48,7 @@ fn read_path(entry: &mut impl Read) -> io::Result<Vec<u8>> {
     let mut path = Vec::new();
     entry.take(MAX_PATH_BYTES + 1).read_to_end(&mut path)?;
     if path.len() as u64 > MAX_PATH_BYTES {
-        return Err(io::Error::other("the archive has a path that is too long"));
+        return Err(io::Error::other("invalid archive: path too long"));
     }
     path.truncate(path.iter().position(|byte| *byte == 0).unwrap_or(path.len()));
     Ok(path)

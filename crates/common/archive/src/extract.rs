@@ -30,7 +30,7 @@ pub fn extract(file: File, to: &Path, limit: u64) -> io::Result<bool> {
 pub fn extract_files(file: File, to: &Path, limit: u64) -> io::Result<()> {
     /// The most files in such an archive.
     const MAX_FILES: usize = 10_000;
-    let mut archive = open(file, limit)?.ok_or_else(|| io::Error::other("it is no tar archive"))?;
+    let mut archive = open(file, limit)?.ok_or_else(|| io::Error::other("not a tar archive"))?;
     let mut entries = EntryReader::new(&mut archive)?;
     let mut links = Vec::new();
     for _ in 0..MAX_FILES {
@@ -38,8 +38,8 @@ pub fn extract_files(file: File, to: &Path, limit: u64) -> io::Result<()> {
             return links.into_iter().try_for_each(|(target, link)| fs::hard_link(target, link));
         };
         let name = Path::new(OsStr::from_bytes(&item.path)).to_owned();
-        let reject = |what: &str| io::Error::other(format!("it has {name:?}, which {what}"));
-        let within = |path: &Path| below(to, path).ok_or_else(|| reject("leads out of it"));
+        let reject = |what: &str| io::Error::other(format!("entry {name:?} {what}"));
+        let within = |path: &Path| below(to, path).ok_or_else(|| reject("escapes the archive root"));
         let path = within(&name)?;
         let target = Path::new(OsStr::from_bytes(&item.link));
         let directory = if path == to { to } else { path.parent().unwrap_or(to) };
@@ -52,7 +52,7 @@ pub fn extract_files(file: File, to: &Path, limit: u64) -> io::Result<()> {
             _ => return Err(reject("is neither a file nor a directory")),
         }
     }
-    Err(io::Error::other(format!("it has more than {MAX_FILES} files")))
+    Err(io::Error::other(format!("the archive has more than {MAX_FILES} files")))
 }
 
 /// Returns `path` below `top`, or `None` if it leads out of that. There are no links below `top`.
@@ -82,7 +82,7 @@ fn open(mut file: File, limit: u64) -> io::Result<Option<Archive<impl Read>>> {
         [0xfd, b'7', b'z', b'X', b'Z', 0] => Box::new(liblzma::bufread::XzDecoder::new_multi_decoder(file)),
         [0x28, 0xb5, 0x2f, 0xfd, ..] => Box::new(zstd::Decoder::with_buffer(file)?),
         [b'P', b'K', 3, 4, ..] => {
-            let message = "it is a ZIP archive; take a tar archive, or unpack it and name the directory";
+            let message = "ZIP archives are not supported; use a tar archive, or extract it and pass the directory";
             return Err(io::Error::new(io::ErrorKind::Unsupported, message));
         }
         _ => Box::new(file),
@@ -115,7 +115,7 @@ impl<R: Read> Read for LimitedReader<R> {
     fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
         let read = self.from.read(to)?;
         self.left = self.left.checked_sub(read as u64).ok_or_else(|| {
-            io::Error::other(format!("the files of the archive have more than {} MiB", self.limit >> 20))
+            io::Error::other(format!("the archive extracts to more than {} MiB", self.limit >> 20))
         })?;
         Ok(read)
     }

@@ -53,9 +53,9 @@ fn append(copy: &mut Builder<impl Write>, item: Item<'_, impl Read>, mut records
     let path = records.remove("path").unwrap_or(path);
     let link = records.remove("linkpath").unwrap_or(link);
     let reject =
-        |what: &str| io::Error::other(format!("a layer has {:?}, which {what}", String::from_utf8_lossy(&path)));
+        |what: &str| io::Error::other(format!("layer entry {:?} {what}", String::from_utf8_lossy(&path)));
     let number = |key: &str, plain: io::Result<u64>| match records.get(key) {
-        Some(text) => String::from_utf8_lossy(text).parse().map_err(|_| reject("has a damaged header")),
+        Some(text) => String::from_utf8_lossy(text).parse().map_err(|_| reject("has a corrupt header")),
         // Some programs leave these fields empty.
         None => Ok(plain.unwrap_or(0)),
     };
@@ -63,14 +63,14 @@ fn append(copy: &mut Builder<impl Write>, item: Item<'_, impl Read>, mut records
     let kind = given.entry_type();
     let goes_up = |path: &[u8]| path.split(|byte| *byte == b'/').any(|part| part == b"..");
     if goes_up(&path) || (kind == EntryType::Link && goes_up(&link)) {
-        return Err(reject("leads out of it"));
+        return Err(reject("escapes the layer root"));
     }
     let is_sparse = records.keys().any(|key| key.starts_with("GNU.sparse."));
     if is_sparse || !matches!(kind, EntryType::Regular | EntryType::Directory | EntryType::Symlink | EntryType::Link) {
-        return Err(reject("is a sparse file, or of an unknown kind"));
+        return Err(reject("is a sparse file or has an unknown type"));
     }
     if number("size", Ok(content.size()))? != content.size() || path.contains(&0) || link.contains(&0) {
-        return Err(reject("has a damaged header"));
+        return Err(reject("has a corrupt header"));
     }
     // For Go's reader, a name that ends with a slash is that of a directory, which has no content.
     let kind = if kind == EntryType::Regular && path.ends_with(b"/") { EntryType::Directory } else { kind };
@@ -94,7 +94,7 @@ fn append(copy: &mut Builder<impl Write>, item: Item<'_, impl Read>, mut records
     copy.append_pax_extensions(kept)?;
     let mut content = content.by_ref().take(size);
     copy.append(&header, &mut content)?;
-    if content.limit() == 0 { Ok(()) } else { Err(reject("is cut off")) }
+    if content.limit() == 0 { Ok(()) } else { Err(reject("is truncated")) }
 }
 
 fn read_records(content: impl Read) -> io::Result<RecordsByKey> {

@@ -69,7 +69,7 @@ fn add(archive: &mut Builder<impl Write>, path: &Path, name: &Path) -> Result<()
             .map_err(AddError::Archive);
     }
     if !data.is_file() {
-        return Err(AddError::Source(io::Error::other("it is neither a file nor a directory")));
+        return Err(AddError::Source(io::Error::other("not a regular file or directory")));
     }
     // The file may have been replaced by a pipe, which must not hold this up.
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;

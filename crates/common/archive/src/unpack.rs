@@ -40,10 +40,10 @@ pub enum UnpackError {
         source: io::Error,
     },
     /// The archive cannot be read, or breaks off.
-    #[error("the copy broke off: {0}")]
+    #[error("the copy was interrupted: {0}")]
     Read(io::Error),
     /// The archive has a path that leads out of the destination. Only an attacker writes such a path.
-    #[error("the sender wants to write {0:?}, which is outside of the destination; nothing more is copied")]
+    #[error("copy aborted: the sender tried to write {0:?}, which is outside of the destination")]
     Outside(String),
 }
 

@@ -56,7 +56,7 @@ impl Http {
     /// Creates a client for a cluster on this machine without TLS. Every request carries the cluster's token.
     pub fn local(options: HttpOptions, token: &LocalToken) -> Self {
         let mut bearer =
-            HeaderValue::try_from(format!("Bearer {}", token.reveal())).expect("it is of letters and digits");
+            HeaderValue::try_from(format!("Bearer {}", token.reveal())).expect("a token is a valid header value");
         bearer.set_sensitive(true);
         let client = builder(options, None)
             .default_headers(HeaderMap::from_iter([(AUTHORIZATION, bearer)]))
@@ -98,7 +98,7 @@ impl fmt::Debug for Http {
 const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(21), Duration::from_secs(5));
 
 /// The reason why creating a client cannot fail.
-const BUILT: &str = "a client with a TLS configuration of ours needs nothing that could be missing";
+const BUILT: &str = "building a client with a preconfigured TLS backend cannot fail";
 
 fn build(options: HttpOptions, tls: Option<ClientConfig>) -> reqwest::Client {
     // A client with a certificate or trusted CAs must never fall back to plain HTTP, even if it is given such a URL.

@@ -45,7 +45,7 @@ pub async fn serve<H: Host>(
 ) {
     // Tokio listens with a backlog of 128. A second call changes it.
     if let Err(error) = rustix::net::listen(&listener, BACKLOG) {
-        tracing::debug!(%error, "the listener keeps its backlog");
+        tracing::debug!(%error, "cannot raise the listen backlog");
     }
     let (ending, shutdown) = watch::channel(false);
     let pool = Pool::new(SlotLimits::new(limits.connections, matches!(security, Security::Plain)));
@@ -105,7 +105,7 @@ async fn connection<H: Host>(
     mut shutdown: watch::Receiver<bool>,
 ) {
     if let Err(error) = stream.set_nodelay(true) {
-        tracing::debug!(%error, "a connection may be slow");
+        tracing::debug!(%error, "cannot set TCP_NODELAY");
     }
     let Listening { security, limits, host, .. } = &*listening;
     let until = Instant::now() + limits.authentication_timeout;
@@ -156,6 +156,6 @@ async fn recover(error: &io::Error, pool: &Pool) {
         return;
     }
     let closed = pool.close_one();
-    tracing::warn!(%error, closed, "no connection can be accepted; the limit of open files may be too low");
+    tracing::warn!(%error, closed, "cannot accept connections; the open file limit may be too low");
     tokio::time::sleep(if closed { Duration::from_millis(1) } else { RETRY_DELAY }).await;
 }

@@ -85,7 +85,7 @@ pub(crate) async fn exchange<S, B>(
         }
     };
     if let Err(error) = served {
-        tracing::debug!(%error, "a connection ended early");
+        tracing::debug!(%error, "connection closed early");
     }
 }
 

@@ -11,7 +11,7 @@ use tokio_rustls::server::TlsStream;
 const HANDSHAKE: u8 = 22;
 
 /// The response to a client that uses plain HTTP.
-const PLAIN: &str = r#"{"code":"invalid","message":"this server speaks TLS alone; write https:// in its URL"}"#;
+const PLAIN: &str = r#"{"code":"invalid","message":"this server requires TLS; use https:// in its URL"}"#;
 
 /// The way in which connections are secured.
 #[derive(Clone)]
@@ -62,7 +62,7 @@ pub(crate) async fn secure(mut stream: TcpStream, security: &Security, http2: bo
                 PLAIN.len()
             );
             if let Err(error) = stream.write_all(response.as_bytes()).await {
-                tracing::debug!(%error, "a client without TLS left before it was told");
+                tracing::debug!(%error, "a plaintext client disconnected before the error response was sent");
             }
             return None;
         }
@@ -71,7 +71,7 @@ pub(crate) async fn secure(mut stream: TcpStream, security: &Security, http2: bo
     let stream = match TlsAcceptor::from(security.config(http2)?).accept(stream).await {
         Ok(stream) => stream,
         Err(error) => {
-            tracing::debug!(%error, "a handshake failed");
+            tracing::debug!(%error, "TLS handshake failed");
             return None;
         }
     };
@@ -80,7 +80,7 @@ pub(crate) async fn secure(mut stream: TcpStream, security: &Security, http2: bo
     let chain = match session.peer_certificates().map(Chain::of_peer).transpose() {
         Ok(chain) => chain,
         Err(error) => {
-            tracing::debug!(%error, "a client's certificate names no machine");
+            tracing::debug!(%error, "client certificate has no node or server identity");
             return None;
         }
     };

@@ -48,7 +48,7 @@ impl Reading<'_> {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TextError {
     /// A line, counted from 1, is neither a comment nor a value.
-    #[error("line {0} is not in the format of Prometheus")]
+    #[error("line {0} is not valid Prometheus text format")]
     Malformed(usize),
     /// There are more series than this limit.
     #[error("there are more than {0} series")]

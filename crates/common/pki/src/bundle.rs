@@ -26,7 +26,7 @@ impl Bundle {
     /// # Errors
     /// The text contains no certificate, or one that is not a CA's.
     pub fn from_pem(text: &str) -> Result<Self, PkiError> {
-        Self::new(crate::pem::read("the bundle of authorities", text)?)
+        Self::new(crate::pem::read("the trust bundle", text)?)
     }
 
     fn new(mut certificates: Vec<CertificateDer<'static>>) -> Result<Self, PkiError> {
@@ -35,14 +35,14 @@ impl Bundle {
         }
         certificates.sort_by_key(Fingerprint::of);
         certificates.dedup();
-        let unreadable = |reason| PkiError::unreadable("the bundle of authorities", reason);
+        let unreadable = |reason| PkiError::unreadable("the trust bundle", reason);
         let mut roots = RootCertStore::empty();
         for certificate in &certificates {
             let parsed = X509Certificate::from_der(certificate);
             if !parsed.is_ok_and(|(rest, parsed)| rest.is_empty() && parsed.is_ca()) {
-                return Err(unreadable("one of its certificates is not that of an authority"));
+                return Err(unreadable("it contains a non-CA certificate"));
             }
-            roots.add(certificate.clone()).map_err(|_| unreadable("one of its certificates cannot be trusted"))?;
+            roots.add(certificate.clone()).map_err(|_| unreadable("it contains an invalid trust anchor"))?;
         }
         Ok(Self { certificates: certificates.into(), roots: roots.into() })
     }
@@ -55,7 +55,7 @@ impl Bundle {
     /// Returns a bundle with the CAs of both, as at the start of a rotation.
     pub fn with(&self, other: &Bundle) -> Self {
         let both = self.certificates.iter().chain(other.certificates.iter()).cloned();
-        Self::new(both.collect()).expect("what is in a bundle can be in a bundle")
+        Self::new(both.collect()).expect("certificates from a bundle are valid")
     }
 
     /// Returns the bundle without one CA, as at the end of a rotation. If the CA is not in it, nothing changes.
@@ -89,7 +89,7 @@ impl Bundle {
 
 impl From<&CaCertificate> for Bundle {
     fn from(certificate: &CaCertificate) -> Self {
-        Self::new(vec![certificate.der().clone()]).expect("that was checked when the certificate was read")
+        Self::new(vec![certificate.der().clone()]).expect("validated when the certificate was parsed")
     }
 }
 

@@ -27,16 +27,16 @@ impl CaCertificate {
     /// The text contains no certificate, several, or one that is not a CA's.
     pub fn from_pem(text: &str) -> Result<Self, PkiError> {
         let unreadable = |reason| PkiError::unreadable("the certificate authority", reason);
-        let mut certificates = crate::pem::read("the authority's certificate", text)?;
+        let mut certificates = crate::pem::read("the CA certificate", text)?;
         let (Some(der), true) = (certificates.pop(), certificates.is_empty()) else {
             return Err(unreadable("it has more than one certificate"));
         };
-        let (_, parsed) = X509Certificate::from_der(&der).map_err(|_| unreadable("it is no certificate"))?;
+        let (_, parsed) = X509Certificate::from_der(&der).map_err(|_| unreadable("not a certificate"))?;
         if !parsed.is_ca() {
-            return Err(unreadable("its certificate is not that of an authority"));
+            return Err(unreadable("not a CA certificate"));
         }
         if RootCertStore::empty().add(der.clone()).is_err() {
-            return Err(unreadable("its certificate cannot be trusted"));
+            return Err(unreadable("not a valid trust anchor"));
         }
         let validity = [parsed.validity().not_before.timestamp(), parsed.validity().not_after.timestamp()];
         let public = parsed.public_key().subject_public_key.data.to_vec();

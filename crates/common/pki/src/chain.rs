@@ -44,7 +44,7 @@ impl Chain {
             leaf.verify_signature(Some(authority.public_key())).is_ok()
         };
         if !parsed(0).zip(parsed(1)).is_some_and(is_issued) {
-            return Err(PkiError::unreadable("the certificate chain", "its authority has not issued it"));
+            return Err(PkiError::unreadable("the certificate chain", "the leaf was not issued by the chain's CA"));
         }
         Ok(chain)
     }
@@ -53,7 +53,7 @@ impl Chain {
         let unreadable = |reason: String| PkiError::unreadable("the certificate chain", reason);
         let [leaf, _authority] = certificates.as_slice() else {
             return Err(unreadable(format!(
-                "it should have two certificates, its holder's and the authority's, and has {}",
+                "expected two certificates (leaf and CA), found {}",
                 certificates.len()
             )));
         };

@@ -4,10 +4,10 @@ use icefield_spec::Timestamp;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PkiError {
     /// The system's source of random numbers failed.
-    #[error("the system gives no random numbers, and no secret is made without them")]
+    #[error("cannot generate a secret: the system random number generator failed")]
     NoRandomness,
     /// A text is not in the expected form.
-    #[error("{what} cannot be read: {reason}")]
+    #[error("cannot parse {what}: {reason}")]
     Unreadable {
         /// The name of what it should be.
         what: &'static str,
@@ -15,19 +15,19 @@ pub enum PkiError {
         reason: String,
     },
     /// A private key and a certificate do not belong together.
-    #[error("the private key is not the one that the certificate was issued for")]
+    #[error("the private key does not match the certificate")]
     ForeignKey,
     /// A signing request is not acceptable.
-    #[error("the signing request is refused: {0}")]
+    #[error("invalid certificate signing request: {0}")]
     RejectedRequest(&'static str),
     /// The CA has expired, or the clock is wrong.
-    #[error("the certificate authority is not valid at this time; check the clock, or rotate the authority")]
+    #[error("the CA certificate has expired or is not valid yet; check the clock, or rotate the CA")]
     CaExpired,
     /// A time is outside the range of a certificate's times.
-    #[error("{} ms since 1970 is outside the range of a certificate's times; check the clock", .0.millis())]
+    #[error("Unix time {} ms is out of range for a certificate; check the clock", .0.millis())]
     InvalidTime(Timestamp),
     /// The last CA of a bundle cannot be removed.
-    #[error("a bundle without an authority would trust nobody")]
+    #[error("a trust bundle must contain at least one CA")]
     EmptyBundle,
     /// A certificate or request could not be written.
     #[error("cannot write {what}: {reason}")]

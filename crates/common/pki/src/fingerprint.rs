@@ -14,7 +14,7 @@ pub struct Fingerprint([u8; 32]);
 
 /// The error for a text that is not a [`Fingerprint`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a fingerprint is 64 hex digits: the SHA-256 hash of a certificate")]
+#[error("invalid fingerprint: must be the SHA-256 hash of a certificate, as 64 hex digits")]
 pub struct InvalidFingerprint;
 
 impl Fingerprint {

@@ -24,7 +24,7 @@ pub enum Identity {
 
 /// The reason why a certificate or a text names no [`Identity`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("this names no server and no node of a cluster: {0}")]
+#[error("invalid server or node identity: {0}")]
 pub struct InvalidIdentity(&'static str);
 
 const SCHEME: &str = "icefield:///";
@@ -46,12 +46,12 @@ impl Identity {
     pub fn of(certificate: &CertificateDer<'_>) -> Result<Self, InvalidIdentity> {
         let (rest, parsed) = X509Certificate::from_der(certificate).map_err(|_| InvalidIdentity::NOT_A_CERTIFICATE)?;
         if !rest.is_empty() {
-            return Err(InvalidIdentity("there is something behind the certificate"));
+            return Err(InvalidIdentity("trailing data after the certificate"));
         }
         let names = parsed
             .subject_alternative_name()
-            .map_err(|_| InvalidIdentity("its alternative names cannot be read"))?
-            .ok_or(InvalidIdentity("the certificate has no alternative names"))?;
+            .map_err(|_| InvalidIdentity("cannot parse the subject alternative names"))?
+            .ok_or(InvalidIdentity("the certificate has no subject alternative names"))?;
         let names = &names.value.general_names;
         let mut uris = names.iter().filter_map(|name| match name {
             GeneralName::URI(uri) => Some(*uri),
@@ -71,7 +71,7 @@ impl Identity {
             })
             .collect();
         if dns.is_none_or(|dns| dns != identity.dns_names()) {
-            return Err(InvalidIdentity("the certificate's DNS names are not those of its URI"));
+            return Err(InvalidIdentity("the certificate's DNS names do not match its URI"));
         }
         Ok(identity)
     }
@@ -116,13 +116,13 @@ impl FromStr for Identity {
     type Err = InvalidIdentity;
 
     fn from_str(text: &str) -> Result<Self, InvalidIdentity> {
-        let (role, name) = text.split_once('/').ok_or(InvalidIdentity("it is not of the form node/NAME"))?;
+        let (role, name) = text.split_once('/').ok_or(InvalidIdentity("expected the form node/NAME"))?;
         let role = match role {
             "server" => Self::Server,
             "node" => Self::Node,
-            _ => return Err(InvalidIdentity("it is neither server/NAME nor node/NAME")),
+            _ => return Err(InvalidIdentity("expected server/NAME or node/NAME")),
         };
-        Ok(role(Name::new(name).map_err(|_| InvalidIdentity("what stands behind the / is not a name"))?))
+        Ok(role(Name::new(name).map_err(|_| InvalidIdentity("invalid name after the /"))?))
     }
 }
 

@@ -27,10 +27,10 @@ impl KeyPair {
     pub fn from_pem(text: &str) -> Result<Self, PkiError> {
         let unreadable = |reason| PkiError::unreadable("the private key", reason);
         let der = PrivatePkcs8KeyDer::from_pem_slice(text.as_bytes())
-            .map_err(|_| unreadable("there is no whole PRIVATE KEY in it"))?;
+            .map_err(|_| unreadable("no complete PRIVATE KEY block found"))?;
         rcgen::KeyPair::from_pkcs8_der_and_sign_algo(&der, &PKCS_ECDSA_P256_SHA256)
             .map(Self)
-            .map_err(|_| unreadable("it is not a key for ECDSA on P-256"))
+            .map_err(|_| unreadable("not an ECDSA P-256 key"))
     }
 
     /// Returns the key as PEM text. It is a secret, for a file that only its owner can read.

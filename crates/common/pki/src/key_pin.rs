@@ -16,7 +16,7 @@ pub struct KeyPin([u8; 32]);
 
 /// The error for a text that is not a [`KeyPin`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a key pin is a SHA-256 hash in base64")]
+#[error("invalid key pin: must be a base64-encoded SHA-256 hash")]
 pub struct InvalidKeyPin;
 
 impl KeyPin {

@@ -47,10 +47,10 @@ pub enum PeerRejected {
     #[error("the certificate of {0} was revoked: that machine was removed from the cluster or replaced")]
     Revoked(Identity),
     /// The certificate is for another key than the machine's.
-    #[error("the certificate names {0} and is for another key than the one of that machine: it may be forged")]
+    #[error("the certificate for {0} does not match that machine's pinned key: it may be forged")]
     OtherKey(Identity),
     /// The cluster has no such server.
-    #[error("the certificate names {0}, which is not in the cluster: it may be forged")]
+    #[error("the certificate is for {0}, which is not in the cluster: it may be forged")]
     Unknown(Identity),
 }
 

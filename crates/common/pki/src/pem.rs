@@ -17,7 +17,7 @@ pub(crate) fn read(what: &'static str, text: &str) -> Result<Vec<CertificateDer<
     let all = CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>();
     let all = all.map_err(|error| PkiError::unreadable(what, error))?;
     if all.is_empty() {
-        return Err(PkiError::unreadable(what, "there is no CERTIFICATE in it"));
+        return Err(PkiError::unreadable(what, "no CERTIFICATE block found"));
     }
     Ok(all)
 }

@@ -33,17 +33,17 @@ impl SigningRequest {
             return Err(refused("it is longer than 8 KiB"));
         }
         let der = CertificateSigningRequestDer::from_pem_slice(self.0.as_bytes())
-            .map_err(|_| refused("it is not the PEM text of a CERTIFICATE REQUEST"))?;
+            .map_err(|_| refused("not a PEM-encoded CERTIFICATE REQUEST"))?;
         let request = CertificateSigningRequestParams::from_der(&der).map_err(|error| match error {
-            rcgen::Error::InvalidCertificationRequestSignature => refused("its signature is wrong"),
-            rcgen::Error::UnsupportedExtension => refused("it asks for extensions that no certificate here has"),
-            _ => refused("it cannot be read"),
+            rcgen::Error::InvalidCertificationRequestSignature => refused("invalid signature"),
+            rcgen::Error::UnsupportedExtension => refused("it requests unsupported extensions"),
+            _ => refused("malformed encoding"),
         })?;
         let key = request.public_key;
         // The key must be an uncompressed point of P-256. The algorithm is that of the signature and does not tell the curve.
         let is_p256 = key.der_bytes().len() == 65 && key.der_bytes()[0] == 4;
         if key.algorithm() != &PKCS_ECDSA_P256_SHA256 || !is_p256 {
-            return Err(refused("its key is not one for ECDSA on P-256"));
+            return Err(refused("the key is not ECDSA P-256"));
         }
         Ok(key)
     }

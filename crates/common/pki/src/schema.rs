@@ -20,12 +20,12 @@ macro_rules! text {
     };
 }
 
-text!(Bundle, "The PEM texts of the authorities' certificates.");
-text!(Chain, "The PEM text of a certificate, followed by that of its authority's.");
+text!(Bundle, "PEM-encoded CA certificates.");
+text!(Chain, "A PEM-encoded leaf certificate, followed by its CA certificate.");
 text!(Fingerprint, "The SHA-256 hash of a certificate.", "^[0-9a-f]{64}$");
 text!(Identity, "A server or a node: node/n1.", "^(server|node)/[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$");
 text!(KeyPin, "The SHA-256 hash of a public key, in base64.", "^[A-Za-z0-9+/]{43}=$");
-text!(SigningRequest, "The PEM text of a certificate signing request (PKCS #10).");
+text!(SigningRequest, "A PEM-encoded certificate signing request (PKCS #10).");
 text!(TokenId, "The id of a token.", "^[a-z2-7]{8}$");
 text!(TokenHash, "The hash of a token's secret.", "^[0-9a-f]{64}$");
 

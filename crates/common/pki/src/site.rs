@@ -27,13 +27,13 @@ pub struct SiteCertificate {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SiteCertificateError {
     /// The text has no certificate.
-    #[error("it has no certificate as PEM")]
+    #[error("no PEM certificate found")]
     NoCertificate,
     /// The text has no private key.
-    #[error("it has no private key as PEM")]
+    #[error("no PEM private key found")]
     NoKey,
     /// The key and the certificate do not match.
-    #[error("its private key does not belong to its first certificate")]
+    #[error("the private key does not match the first certificate")]
     OtherKey,
     /// Its validity has ended.
     #[error("it has expired")]

@@ -68,13 +68,13 @@ impl TokenKind for User {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidToken {
     /// The text does not start like a token.
-    #[error("this is not a token: one starts with icefield-{wanted}.")]
+    #[error("invalid token: must start with icefield-{wanted}.")]
     Foreign {
         /// The kind that is wanted.
         wanted: &'static str,
     },
     /// The text is a token of another kind.
-    #[error("this is a {found} token, and a {wanted} token is wanted here")]
+    #[error("expected a {wanted} token, got a {found} token")]
     WrongKind {
         /// The kind of the token.
         found: &'static str,
@@ -82,7 +82,7 @@ pub enum InvalidToken {
         wanted: &'static str,
     },
     /// A part of the token is missing or wrong.
-    #[error("the token is cut short or mistyped; copy it again, as a whole")]
+    #[error("the token is truncated or mistyped; copy the whole token again")]
     Damaged,
 }
 

@@ -7,25 +7,25 @@ use rustix::process::Signal;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WorkerError {
     /// The process could not be started, or its limits could not be set.
-    #[error("its process cannot be started: {0}")]
+    #[error("cannot start the worker process: {0}")]
     NotStarted(String),
     /// The worker exceeded its time limit.
-    #[error("it takes too long")]
+    #[error("timed out")]
     TimedOut,
     /// The worker exceeded its memory limit.
-    #[error("it needs too much memory")]
+    #[error("memory limit exceeded")]
     OutOfMemory,
     /// The input is nested so deeply that the worker's stack overflowed.
-    #[error("it nests too deeply")]
+    #[error("nested too deeply")]
     TooDeep,
     /// The response exceeds its size limit.
-    #[error("its answer is too long")]
+    #[error("output limit exceeded")]
     TooLong,
     /// The worker was killed from outside, perhaps by the kernel because of a lack of memory.
-    #[error("its process was killed")]
+    #[error("the worker process was killed")]
     Killed,
     /// The worker ended in a way that no input should cause.
-    #[error("its process ended without an answer ({status}){}{stderr}", if stderr.is_empty() { "" } else { ": " })]
+    #[error("the worker process exited without a response ({status}){}{stderr}", if stderr.is_empty() { "" } else { ": " })]
     Crashed {
         /// The exit status as text.
         status: String,

@@ -103,18 +103,18 @@ impl TemplateWorker {
 
 /// Explains why a worker stopped at a template.
 fn stopped(result: &Result<(), WorkerError>, limits: &Limits) -> TemplateError {
-    let grows = Some("does a text or a list in it grow far beyond what was meant?");
+    let grows = Some("check for a string or list that grows without bound");
     let (message, help) = match result {
         Err(WorkerError::OutOfMemory) => {
             (format!("the template needs more than {} MiB of memory", limits.memory >> 20), grows)
         }
-        Err(WorkerError::TimedOut) => (format!("the template takes longer than {} s", limits.time.as_secs()), grows),
-        Err(WorkerError::TooLong) => (format!("the templates give more than {} MiB together", limits.answer >> 20), grows),
-        Err(WorkerError::TooDeep) => ("the template nests too deeply".to_owned(), Some("give parts of it names with set")),
+        Err(WorkerError::TimedOut) => (format!("the template timed out after {} s", limits.time.as_secs()), grows),
+        Err(WorkerError::TooLong) => (format!("the rendered templates exceed {} MiB in total", limits.answer >> 20), grows),
+        Err(WorkerError::TooDeep) => ("the template nests too deeply".to_owned(), Some("move subexpressions into variables with set")),
         Err(WorkerError::Killed) => {
             ("the process that rendered the template was killed".to_owned(), Some("is the machine out of memory?"))
         }
-        Err(error @ WorkerError::NotStarted(_)) => (format!("the template is not rendered: {error}"), None),
+        Err(error @ WorkerError::NotStarted(_)) => (format!("cannot render the template: {error}"), None),
         // The worker's last output may contain parts of the data, so it is left out.
         Ok(()) | Err(WorkerError::Crashed { .. }) => ("the process that rendered the template failed".to_owned(), None),
     };

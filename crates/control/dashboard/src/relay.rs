@@ -61,7 +61,7 @@ async fn relay(
 ) -> Response {
     let answered = async {
         admit_local(&token, request.headers())?;
-        slot.authenticate(None).map_err(|_| ErrorBody::new(ErrorCode::Overloaded, "there are too many connections"))?;
+        slot.authenticate(None).map_err(|_| ErrorBody::new(ErrorCode::Overloaded, "too many connections"))?;
         let (head, body) = request.into_parts();
         let body =
             to_bytes(body, MAX_BODY_BYTES).await.map_err(|error| ErrorBody::new(ErrorCode::TooLarge, error.to_string()))?;

@@ -133,7 +133,7 @@ impl ServiceHistory {
         let problem = if is_blind {
             service.metrics.as_ref().map(|metrics| {
                 let histograms = metrics.request_metrics().join(" or ");
-                format!("no request of {name} is counted yet: its metrics have no histogram {histograms}").into()
+                format!("no requests recorded for {name} yet: its metrics have no histogram {histograms}").into()
             })
         } else {
             None

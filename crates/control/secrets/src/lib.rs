@@ -37,16 +37,16 @@ use zeroize::Zeroizing;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum VaultError {
     /// The key does not fit, or the sealed text was changed.
-    #[error("it cannot be opened: it was sealed with another key, or was changed")]
+    #[error("decryption failed: wrong key or modified ciphertext")]
     Closed,
     /// No server has the key any more that it was sealed with.
-    #[error("no server has the key any more that it was sealed with")]
+    #[error("no server has the encryption key any more")]
     Lost,
     /// A key or a sealed text is not in the expected form.
-    #[error("it is damaged")]
+    #[error("the data is corrupt")]
     Damaged,
     /// The system gives no random numbers.
-    #[error("the system gives no random numbers")]
+    #[error("the system random number generator failed")]
     NoRandomness,
 }
 

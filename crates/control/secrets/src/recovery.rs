@@ -12,16 +12,16 @@ pub struct RecoveryKey(ClusterKey);
 pub enum RecoveryError {
     /// Something is sealed, and no key was given.
     #[error(
-        "the private key of the certificate authority and the secrets ({0}) are sealed in the backup; give the file of `icefield cluster backup \
-         --key-out` with --key, or leave them behind with --without-secrets: then there will be a new authority, every machine \
-         joins again, and the secrets are set anew"
+        "the CA private key and the secrets ({0}) in the backup are encrypted; pass the file from `icefield cluster backup \
+         --key-out` with --key, or discard them with --without-secrets, which creates a new CA: every machine must then rejoin, and \
+         the secrets must be set again"
     )]
     NoKey(usize),
     /// The key belongs to another backup.
-    #[error("this key is not the one of this backup: that was sealed with key {0}")]
+    #[error("wrong key: this backup was encrypted with key {0}")]
     OtherKey(String),
     /// The file contains no key.
-    #[error("the file holds no key of a backup")]
+    #[error("the file does not contain a backup key")]
     NotAKey,
     /// The key cannot be sealed for the new server.
     #[error(transparent)]

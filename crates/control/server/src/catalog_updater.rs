@@ -133,7 +133,7 @@ impl CatalogUpdater {
         match blocking(update).await {
             Ok(updated) => updated,
             Err(error) => {
-                tracing::error!(%error, "the list of endpoints cannot be updated; this is a mistake in icefield");
+                tracing::error!(%error, "cannot update the endpoint catalog; this is a bug in Icefield");
                 (before, false)
             }
         }

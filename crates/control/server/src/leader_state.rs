@@ -151,7 +151,7 @@ impl LeaderState {
     async fn reconcile_loop(&self) {
         // The leader must know everything that was agreed on under earlier leaders before it decides anything.
         while let Err(error) = self.group.current_state().await {
-            tracing::debug!(%error, "not yet leading");
+            tracing::debug!(%error, "leadership not confirmed yet");
             tokio::time::sleep(Self::TICK).await;
         }
         self.announce().await;
@@ -238,7 +238,7 @@ impl LeaderState {
                 (reconciler, commands, start.elapsed())
             }
             Err(error) => {
-                tracing::error!(%error, "deciding failed; this is a mistake in icefield");
+                tracing::error!(%error, "reconciliation failed; this is a bug in Icefield");
                 (Reconciler::new(), Vec::new(), Duration::ZERO)
             }
         }
@@ -254,11 +254,11 @@ impl LeaderState {
                 Ok(Applied::Done(version)) if is_placement && number == 0 => reconciler.placed(version),
                 Ok(Applied::Done(_) | Applied::Unchanged(_)) => {}
                 Ok(refused @ (Applied::Rejected(_) | Applied::Outdated(_) | Applied::KeyReused)) => {
-                    tracing::debug!(?refused, "a command was refused: the state has changed meanwhile");
+                    tracing::debug!(?refused, "command rejected: the state changed concurrently");
                     return false;
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "a command was not agreed on");
+                    tracing::debug!(%error, "cannot commit a command");
                     return false;
                 }
             }
@@ -268,9 +268,9 @@ impl LeaderState {
 
     async fn announce(&self) {
         let name = self.group.name();
-        let notes = vec![(EventKind::Leader, format!("server {name}"), format!("{name} leads now"))];
+        let notes = vec![(EventKind::Leader, format!("server {name}"), format!("{name} is now the leader"))];
         if let Err(error) = self.group.propose(Command::Note { at: self.clock.now(), notes }).await {
-            tracing::debug!(%error, "the event of a new leader was not recorded");
+            tracing::debug!(%error, "cannot record the leader election event");
         }
     }
 }

@@ -66,10 +66,10 @@ pub struct ServerConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The server would be reachable from other machines without TLS.
-    #[error("without TLS a server is for this machine alone, so {0} is refused; listen on 127.0.0.1")]
+    #[error("cannot listen on {0}: a server without TLS is restricted to loopback; listen on 127.0.0.1")]
     NotLoopback(SocketAddr),
     /// The server has no address that others can use.
-    #[error("other servers cannot reach this server at {0}; give its address with --advertise https://HOST:PORT")]
+    #[error("other servers cannot reach this server at {0}; set its address with --advertise https://HOST:PORT")]
     NoAddress(SocketAddr),
     /// The server has no identity.
     #[error(transparent)]
@@ -84,7 +84,7 @@ pub enum StartError {
         source: io::Error,
     },
     /// Two servers of the group have the same name.
-    #[error("two servers are named {0:?}; give each a name of its own")]
+    #[error("two servers are named {0:?}; server names must be unique")]
     SameName(String),
     /// The server was removed from its cluster before.
     #[error(
@@ -92,13 +92,13 @@ pub enum StartError {
     )]
     Removed(String),
     /// The server cannot store the packages of programs.
-    #[error("the packages of programs cannot be stored: {0}")]
+    #[error("cannot open the package store: {0}")]
     Packages(#[source] icefield_cache::DirectoryError),
     /// The server cannot take part in the group.
     #[error(transparent)]
     Group(#[from] GroupError),
     /// The group has refused the server.
-    #[error("the cluster of {} did not accept this server", servers.join(", "))]
+    #[error("the cluster at {} did not accept this server", servers.join(", "))]
     Join {
         /// The URLs of the servers that were asked.
         servers: Vec<String>,
@@ -112,7 +112,7 @@ pub enum StartError {
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
     /// The server's part of the group has failed, most often because of its disk.
-    #[error("server {name} cannot go on: {reason}; repair that and start it again")]
+    #[error("server {name} failed: {reason}; fix the cause and restart it")]
     Failed {
         /// The server's name.
         name: String,
@@ -120,7 +120,7 @@ pub enum ServerError {
         reason: String,
     },
     /// The server was removed from the cluster.
-    #[error("server {0} was removed from the cluster and ends; its directory is of no use any more")]
+    #[error("server {0} was removed from the cluster and is exiting; its data directory cannot be reused")]
     Removed(String),
 }
 
@@ -150,7 +150,7 @@ impl Server {
     /// Starts a server with an existing listener; [`ServerConfig::listen`] is ignored.
     #[expect(
         clippy::too_many_lines,
-        reason = "it only connects the parts of a server, in the order in which they need each other"
+        reason = "it only wires up the server's components, in dependency order"
     )]
     pub async fn start_on(listener: TcpListener, config: ServerConfig) -> Result<Self, StartError> {
         let address = listener.local_addr().map_err(|source| StartError::Listen { address: config.listen, source })?;
@@ -320,7 +320,7 @@ impl Server {
             () = shutdown => Ok(()),
             () = self.group.removed() => {
                 if let Err(error) = icefield_raft::mark_removed(&*self.disk) {
-                    tracing::warn!(%error, "the removal of this server cannot be recorded; do not start it again");
+                    tracing::warn!(%error, "cannot record the removal of this server; do not restart it");
                 }
                 Err(ServerError::Removed(self.name().to_owned()))
             }
@@ -336,7 +336,7 @@ impl Server {
         // The first task to end by itself is the one that serves requests.
         let served = tokio::time::timeout(Self::SHUTDOWN_GRACE, self.tasks.join_next()).await;
         if served.is_err() {
-            tracing::debug!("some requests were not finished");
+            tracing::debug!("shutting down with requests still in flight");
         }
         self.tasks.shutdown().await;
         self.group.shutdown().await;

@@ -27,8 +27,8 @@ pub fn openapi() -> Value {
         "components": {
             "schemas": generator.take_definitions(true),
             "securitySchemes": {
-                "token": { "type": "http", "scheme": "bearer", "description": "The token of a user or a program." },
-                "certificate": { "type": "mutualTLS", "description": "The certificate of a node or a server." },
+                "token": { "type": "http", "scheme": "bearer", "description": "The bearer token of a user or an API client." },
+                "certificate": { "type": "mutualTLS", "description": "The mTLS client certificate of a node or a server." },
             },
         },
     })
@@ -48,8 +48,8 @@ fn describe(operation: &Operation, generator: &mut SchemaGenerator) -> Value {
     let mut parameters: Vec<Value> = in_path.map(|name| parameter(name, "path", path_help(name))).collect();
     parameters.extend(operation.query.iter().map(|(name, description)| parameter(name, "query", description)));
     if operation.is_write {
-        let description = "Identifies the request and its repetitions: it is carried out once, and all repetitions get the \
-                           first answer. The key is remembered for ten minutes, or until 65536 newer ones are.";
+        let description = "Identifies a request across retries: it is executed once, and every retry gets the first response. A key is kept for ten \
+         minutes, or until 65536 newer keys evict it.";
         parameters.push(parameter(IdempotencyKey::HEADER, "header", description));
     }
     let mut json_body = |schema: BodySchema| json!({ "application/json": { "schema": schema(generator) } });

@@ -42,8 +42,8 @@ const READ: &[(&str, &str)] = &[STALE];
 
 /// The query of an operation that can wait for a change.
 const WATCH: &[(&str, &str)] = &[
-    ("after", "Waits until the index is greater than this. Without it, the answer comes at once."),
-    ("wait", "The longest time to wait, in milliseconds; at most 60000. Then the current state is returned."),
+    ("after", "Blocks until the index exceeds this value. If omitted, the request returns immediately."),
+    ("wait", "The long-poll timeout in milliseconds, at most 60000. On timeout, the current state is returned."),
     STALE,
 ];
 
@@ -120,7 +120,7 @@ operations! {
     /// Lists the events, oldest first.
     ListEvents() -> Events = get("events", "/v1/events", Viewer, Read).query(&[
         ("after", "Only events with a greater number; waits for one as long as `wait` allows."),
-        ("wait", "The longest time to wait, in milliseconds; at most 60000."),
+        ("wait", "The long-poll timeout in milliseconds, at most 60000."),
         STALE,
     ]);
     /// Adds a note to the events.
@@ -153,8 +153,8 @@ operations! {
             "after",
             "The last known index: waits for newer changes, and returns only those. Returns everything without it.",
         ),
-        ("epoch", "The epoch that the index belongs to. If another server leads now, the answer has everything."),
-        ("wait", "The longest time to wait for a change in milliseconds, at most 60000. Then the answer has none."),
+        ("epoch", "The epoch of the index. If the leader has changed since, the response is a full snapshot."),
+        ("wait", "The long-poll timeout in milliseconds, at most 60000. On timeout, the response has no changes."),
     ]);
     /// Returns the log of a replica.
     GetLogs() -> Text = get("logs", "/v1/services/{service}/replicas/{index}/logs", Viewer, Stream).query(&[
@@ -164,7 +164,7 @@ operations! {
         ("until", "Only lines written before this time, in milliseconds since 1970."),
         ("grep", "Only lines that match this regular expression, in the syntax of the Rust library `regex`."),
         ("times", "`true` to begin each line with its time in milliseconds since 1970, or `-`, and a space."),
-        ("node", "The node that has the log, if the replica no longer runs there; see `ended-logs`."),
+        ("node", "The node that has the log, if the replica no longer runs there; see `archived-logs`."),
         STALE,
     ]);
     /// Lists the nodes that still have logs of a service's replicas which no longer run there.
@@ -186,7 +186,7 @@ operations! {
     MoveServer(ServerMove) -> Servers = post("move", "/v1/servers/{server}", Server, Write);
     /// Removes a server.
     RemoveServer() -> Servers = delete("remove", "/v1/servers/{server}", Admin, Write)
-        .query(&[("force", "`true` to remove it even if too few of the remaining servers answer.")]);
+        .query(&[("force", "`true` to remove the server even if that loses the quorum.")]);
     /// Returns the whole state, for `icefield cluster restore`.
     GetBackup() -> Text = get("backup", "/v1/backup", Admin, Read);
 
@@ -278,7 +278,7 @@ operations! {
     GetRegistryLogin(RegistryLoginRequest) -> RegistryLogin = post("registry-login", "/v1/registry-login", Deployer, Write);
     /// Returns the values of the secrets that the node's plan names.
     GetNodeSecrets() -> NodeSecrets = get("node-secrets", "/v1/nodes/{node}/secrets", Node, Read)
-        .query(&[("only", "The numbers of the versions that the node lacks, with commas between them. All without it.")]);
+        .query(&[("only", "Comma-separated numbers of the secret versions that the node is missing. Defaults to all.")]);
     /// Lists the addresses of all nodes, for the firewall of a node.
     GetNodeAddresses() -> NodeAddresses = get("node-addresses", "/v1/nodes/{node}/addresses", Node, Read);
     /// Issues the certificate for the mesh of a service on the node.
@@ -298,7 +298,7 @@ operations! {
         .body(BodySize::Part)
         .changes_nothing()
         .query(&[
-            ("at", "The number of bytes before this part. If others are there, the part is ignored; an empty one asks."),
+            ("at", "The byte offset of this part. A part at the wrong offset is ignored; send an empty one to query the progress."),
             ("size", "The size of the whole package, in bytes."),
         ]);
     /// Adds a Nix closure to the cluster's cache, so that nodes trust it. A token for some namespaces can do so only by `git push`.
@@ -308,12 +308,12 @@ operations! {
     GetClosure() -> ClosureManifest = get("closure", "/v1/closures/{closure}", DeployerOfAll, Read);
     /// Returns the description of a package, as a binary cache of Nix has it.
     GetPackageInfo() -> Text = get("package-info", "/v1/packages/{package}", Machine, Read).query(&[
-        ("fetch", "`true` if the server is to get the package from the others first, if it lacks it."),
+        ("fetch", "`true` to fetch the package from other servers first if it is missing."),
         STALE,
     ]);
     /// Returns the files of a package, in the archive format of Nix.
     GetPackage() -> Text = get("package", "/v1/packages/nar/{file}", Machine, Stream).query(&[
-        ("hash", "Ignored; caches that pass a package on add it."),
+        ("hash", "Ignored; added by caches that proxy a package."),
         STALE,
     ]);
     /// Confirms an agent's last report.
@@ -356,25 +356,25 @@ operations! {
         ("service", "A service. Without it and without `node`, the subject is the cluster."),
         ("replica", "The index of a replica of that service."),
         ("node", "A node."),
-        ("since", "The length of the time until now, such as `6h`; one hour by default."),
-        ("points", "The most points; 240 by default, at most 3000."),
+        ("since", "The lookback window, such as `6h`; one hour by default."),
+        ("points", "The maximum number of points; 240 by default, at most 3000."),
     ]);
     /// Returns the key performance indicators and the objectives of services.
     GetSlos() -> SloReport = get("slos", "/v1/slos", Viewer, Compute).works_for(60).query(&[
         ("service", "Only this service."),
-        ("since", "The length of the time until now, such as `7d`; 24 hours by default."),
+        ("since", "The lookback window, such as `7d`; 24 hours by default."),
     ]);
     /// Returns the expected load of a service whose number of replicas the cluster chooses.
     GetForecast() -> Forecast = get("forecast", "/v1/services/{service}/forecast", Viewer, Compute).works_for(60);
     /// Runs the history of a service through the rules for its number of replicas.
     GetReplay() -> Replay = get("replay", "/v1/services/{service}/replay", Viewer, Compute).works_for(60).query(&[
-        ("days", "The number of the service's days until now; 7 by default, at most 30."),
+        ("days", "The number of days of history to replay; 7 by default, at most 30."),
     ]);
     /// Lists the blocks of this server's history.
     ListBlocks() -> HistoryBlocks = get("blocks", "/v1/blocks", Server, Read).local().query(&[("recent", "`true` for only those of the last half hour.")]);
     /// Returns a part of a block of this server's history.
     GetBlock() -> BlockPage =
-        get("block", "/v1/blocks/{key}", Server, Read).local().query(&[("from", "The last subject of the part before.")]);
+        get("block", "/v1/blocks/{key}", Server, Read).local().query(&[("from", "Pagination cursor: the last subject of the previous page.")]);
     /// Returns the status of one service, with the programs of its revisions.
     GetService() -> ServiceDetail = get("service", "/v1/services/{service}", Viewer, Read);
     /// Lists the replicas on a node.

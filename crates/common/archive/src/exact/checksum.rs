@@ -93,7 +93,7 @@ impl<R: Read> Read for ChecksumReader<R> {
         state.position += read as u64;
         if state.reads_headers {
             if state.headers.len() + read > HEADERS {
-                return Err(io::Error::other("an entry has too large headers"));
+                return Err(io::Error::other("entry headers are too large"));
             }
             state.headers.extend_from_slice(&buffer[..read]);
         }

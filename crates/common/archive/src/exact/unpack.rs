@@ -31,13 +31,13 @@ pub struct UnpackedExactly {
 #[derive(Debug, thiserror::Error)]
 pub enum ExactUnpackError {
     /// The archive cannot be read, breaks off, or is damaged.
-    #[error("the archive is damaged, or broke off: {0}")]
+    #[error("the archive is corrupt or truncated: {0}")]
     Read(io::Error),
     /// The archive differs from what was packed.
-    #[error("the archive is damaged: its checksum differs")]
+    #[error("the archive is corrupt: checksum mismatch")]
     Checksum,
     /// The archive has something that does not belong there.
-    #[error("the archive has {path:?}, which does not belong there{}", directories(.expected))]
+    #[error("unexpected path {path:?} in the archive{}", directories(.expected))]
     Unexpected {
         /// The path in the archive.
         path: String,
@@ -103,7 +103,7 @@ pub fn unpack_exactly(
 }
 
 fn directories(expected: &[String]) -> String {
-    if expected.is_empty() { String::new() } else { format!("; it may have the directories {}", expected.join(", ")) }
+    if expected.is_empty() { String::new() } else { format!("; allowed directories: {}", expected.join(", ")) }
 }
 
 struct Unpacker<'a> {
@@ -154,7 +154,7 @@ impl Unpacker<'_> {
         let size = entry.size();
         let changed = changed(entry, records)?;
         if !entry.unpack_in(self.to)? {
-            return Err(io::Error::other("the path leads out of the copy"));
+            return Err(io::Error::other("the path escapes the destination"));
         }
         // A further link changes nothing about its file.
         if kind == EntryType::Link {
@@ -201,7 +201,7 @@ impl Unpacker<'_> {
                 child => child?,
             };
             if !parent.metadata().is_dir() {
-                return Err(io::Error::other("the path leads through a symlink or a file"));
+                return Err(io::Error::other("the path traverses a symlink or a file"));
             }
         }
         Ok(())

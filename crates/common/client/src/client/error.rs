@@ -4,7 +4,7 @@ use icefield_api::{ErrorBody, ErrorCode};
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// No server could be reached.
-    #[error("no server of the cluster answers ({})", servers.join(", "))]
+    #[error("cannot reach any server of the cluster ({})", servers.join(", "))]
     Unreachable {
         /// The servers that were tried.
         servers: Vec<String>,
@@ -16,10 +16,10 @@ pub enum ClientError {
     #[error("{0}")]
     Rejected(ErrorBody),
     /// The request cannot be written as JSON.
-    #[error("the request cannot be written as JSON: {0}")]
+    #[error("cannot serialize the request as JSON: {0}")]
     Serialize(String),
     /// A server's response does not follow the API.
-    #[error("{server} gave an answer that does not follow Icefield's API: {reason}")]
+    #[error("invalid API response from {server}: {reason}")]
     InvalidResponse {
         /// The server.
         server: String,

@@ -48,7 +48,7 @@ pub(super) struct Request {
 impl<O: TypedOperation<Request: Serialize>> Call<O> {
     /// Creates a call. `path` has the values of the parameters in the operation's path.
     pub(super) fn new<const N: usize>(_: O, path: [PathValue<'_>; N], body: &O::Request) -> Result<Self, ClientError> {
-        const { assert!(O::OPERATION.parameters() == N, "the path has another number of parameters") };
+        const { assert!(O::OPERATION.parameters() == N, "wrong number of path parameters") };
         let operation = O::OPERATION;
         let unwritable = |error: serde_json::Error| ClientError::Serialize(error.to_string());
         let body = match operation.request {

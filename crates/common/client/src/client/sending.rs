@@ -87,7 +87,7 @@ impl Client {
         self.survey().await.map_err(|attempt| attempt.error)?;
         let servers = self.servers();
         let first = self.preferred.load(Ordering::Relaxed);
-        let mut last = ClientError::InvalidResponse { server: String::new(), reason: "no server is known".into() };
+        let mut last = ClientError::InvalidResponse { server: String::new(), reason: "no server address is configured".into() };
         for at in (0..servers.len()).map(|turn| (first + turn) % servers.len()) {
             let request =
                 self.http.client().request(method.clone(), format!("{}{path}", servers[at])).body(body.clone());
@@ -192,7 +192,7 @@ impl Client {
                 }
             }
         }
-        let nobody = || ClientError::InvalidResponse { server: String::new(), reason: "no server is known".into() };
+        let nobody = || ClientError::InvalidResponse { server: String::new(), reason: "no server address is configured".into() };
         Err(FailedAttempt {
             error: last.unwrap_or_else(nobody),
             policy: if request.may_retry() { policy } else { RetryPolicy::Never },

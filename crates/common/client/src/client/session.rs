@@ -29,7 +29,7 @@ pub struct Session {
 #[derive(Debug, thiserror::Error)]
 pub enum SessionError {
     /// The connection was lost, or a server has closed it.
-    #[error("the connection to the replica broke off")]
+    #[error("lost the connection to the replica")]
     Lost(#[from] hyper::Error),
     /// The agent refused a request of the session.
     #[error("{0}")]
@@ -107,7 +107,7 @@ impl Session {
     pub async fn end(&self) -> Result<SessionEnd, SessionError> {
         let body = read_short(self.ask("GET", "end", Body::default()).await?).await?;
         serde_json::from_slice(&body)
-            .map_err(|error| SessionError::Refused(format!("the agent's answer is odd: {error}")))
+            .map_err(|error| SessionError::Refused(format!("invalid response from the agent: {error}")))
     }
 
     /// Opens a connection to the port that the session forwards.

@@ -20,7 +20,7 @@ pub struct IdentityDirectory {
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// A file cannot be read or written.
-    #[error("{path} cannot be used: {source}")]
+    #[error("cannot access {path}: {source}")]
     Io {
         /// The file.
         path: PathBuf,
@@ -30,7 +30,7 @@ pub enum IdentityError {
     },
     /// A file has unexpected content.
     #[error(
-        "{path} cannot be used: {source}; move it away and join again with a new token (`icefield auth join-token create`)"
+        "cannot load {path}: {source}; move it aside and join again with a new token (`icefield auth join-token create`)"
     )]
     Damaged {
         /// The file.
@@ -103,7 +103,7 @@ impl IdentityDirectory {
     fn load_list<T: DeserializeOwned + Default>(path: &Path) -> Result<T, IdentityError> {
         let Some(text) = read(path)? else { return Ok(T::default()) };
         Ok(serde_json::from_str(&text).unwrap_or_else(|error| {
-            tracing::warn!(%error, "{} is damaged and ignored; the cluster sends the list again", path.display());
+            tracing::warn!(%error, "ignoring corrupt file {}; the list will be fetched from the cluster again", path.display());
             T::default()
         }))
     }

@@ -101,9 +101,9 @@ async fn query_all(
     while let Some(response) = asked.next().await {
         match response {
             Ok(Ok(response)) => responses.push(response),
-            Ok(Err(error)) => tracing::debug!(%error, "a server's answer about whom the cluster trusts is no JSON"),
+            Ok(Err(error)) => tracing::debug!(%error, "a server's trust response is not valid JSON"),
             Err(error) if explain(&error).is_some() => untrusted.push(error),
-            Err(error) => tracing::debug!(%error, "a server does not say whom the cluster trusts"),
+            Err(error) => tracing::debug!(%error, "cannot fetch the trust bundle from a server"),
         }
         if responses.len() >= max_servers && is_settled(&responses) {
             break;

@@ -14,7 +14,7 @@ use crate::{Client, ClientError, Http, HttpOptions};
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     /// The directory belongs to another machine, or to another role of this one.
-    #[error("{path} is the directory of {found}, and this is {identity}; give each a directory of its own")]
+    #[error("{path} belongs to {found}, but this is {identity}; give each a separate data directory")]
     Foreign {
         /// The directory.
         path: PathBuf,
@@ -30,7 +30,7 @@ pub enum JoinError {
     #[error(transparent)]
     Pki(#[from] PkiError),
     /// The cluster has refused the machine.
-    #[error("the cluster of {} refused to let this machine join", servers.join(", "))]
+    #[error("cannot join the cluster at {}", servers.join(", "))]
     Refused {
         /// The servers that were asked.
         servers: Vec<String>,
@@ -40,7 +40,7 @@ pub enum JoinError {
     },
     /// The cluster that answered is not the one that the token names.
     #[error(
-        "the bundle that the cluster gave does not hold the authority that the token names; nothing was taken over"
+        "the cluster's trust bundle does not contain the CA pinned by the token; nothing was saved"
     )]
     Unpinned,
 }

@@ -172,7 +172,7 @@ impl Keyring {
             return None;
         }
         let checked = self.inner.policy.get().check(shown.certificates().first()?);
-        checked.inspect_err(|error| tracing::debug!(%error, "a client was refused")).ok()
+        checked.inspect_err(|error| tracing::debug!(%error, "rejected a client certificate")).ok()
     }
 }
 

@@ -73,7 +73,7 @@ impl CertRenewer {
                         continue;
                     }
                     Err(error) => {
-                        tracing::warn!(%error, "the certificate or the bundle is not up to date; it is tried again");
+                        tracing::warn!(%error, "cannot renew the certificate or refresh the trust bundle; retrying");
                     }
                 },
             }

@@ -19,7 +19,7 @@ pub fn is_down(service: &ServiceStatus) -> bool {
 /// Writes the metrics of placement, rollouts, discovery and nodes.
 pub fn expose_cluster(out: &mut Exposition<'_>, status: &Status) -> fmt::Result {
     let mut family = out
-        .gauge("icefield_service_replicas", "The replicas of a service: desired, healthy, updated, and on no node.")?;
+        .gauge("icefield_service_replicas", "Number of replicas of a service: desired, healthy, updated and unplaced.")?;
     for service in &status.services {
         let unplaced = service.replicas.iter().filter(|replica| replica.node.is_none()).count() as u32;
         let counts = [
@@ -32,7 +32,7 @@ pub fn expose_cluster(out: &mut Exposition<'_>, status: &Status) -> fmt::Result 
             family.add_service(("service", &service.name), &[("state", state)], count)
         })?;
     }
-    let mut family = out.gauge("icefield_service_down", "1 if a service should serve and has no healthy replica.")?;
+    let mut family = out.gauge("icefield_service_down", "1 if a service should be serving but has no healthy replica.")?;
     status
         .services
         .iter()
@@ -47,7 +47,7 @@ pub fn expose_cluster(out: &mut Exposition<'_>, status: &Status) -> fmt::Result 
         )?;
     }
     let mut family =
-        out.gauge("icefield_rollout_start_time_seconds", "The start of a service's last rollout, since 1970.")?;
+        out.gauge("icefield_rollout_start_time_seconds", "Start of a service's last rollout, in Unix time.")?;
     rollouts().try_for_each(|(service, rollout)| {
         family.add_service(("service", service), &[], (rollout.started.millis() / 1_000) as f64)
     })?;
@@ -56,18 +56,18 @@ pub fn expose_cluster(out: &mut Exposition<'_>, status: &Status) -> fmt::Result 
     jobs.try_for_each(|job| family.add_service(("name", &job.name), &[], u8::from(job.succeeded)))?;
     let mut states = BTreeMap::from([("ready".to_owned(), 0_u32), ("lost".to_owned(), 0)]);
     status.nodes.iter().for_each(|node| *states.entry(word!(node.state)).or_default() += 1);
-    let mut family = out.gauge("icefield_nodes", "The nodes in each state.")?;
+    let mut family = out.gauge("icefield_nodes", "Number of nodes by state.")?;
     states.iter().try_for_each(|(state, count)| family.add(&[("state", state)], *count))?;
-    let mut family = out.gauge("icefield_node_reserved", "The cores and the bytes of a node that replicas reserve.")?;
+    let mut family = out.gauge("icefield_node_reserved", "CPU cores and memory bytes reserved by replicas on a node.")?;
     for node in &status.nodes {
         family.add(&[("node", node.name.as_str()), ("resource", "cpu")], node.cpu_used.millis() as f64 / 1e3)?;
         family.add(&[("node", node.name.as_str()), ("resource", "memory")], node.memory_used.get() as f64)?;
     }
-    let mut family = out.gauge("icefield_node_clock_error_seconds", "The most by which a node's clock is wrong.")?;
+    let mut family = out.gauge("icefield_node_clock_error_seconds", "Upper bound on a node's clock error.")?;
     for (node, bound) in status.nodes.iter().filter_map(|node| Some((node, node.clock.as_ref()?.bound?))) {
         family.add(&[("node", node.name.as_str())], bound.error.duration().as_secs_f64())?;
     }
-    let mut family = out.gauge("icefield_condition", "1 for each condition that the cluster has now.")?;
+    let mut family = out.gauge("icefield_condition", "1 for each active cluster condition.")?;
     status.conditions.iter().try_for_each(|Condition { kind, subject, severity, .. }| {
         family.add(&[("kind", &kind.to_string()), ("subject", subject), ("severity", &severity.to_string())], 1.0)
     })

@@ -75,21 +75,21 @@ pub fn expose_kubernetes(
     pod_facts(out, &pods)?;
     pod_states(out, &pods)?;
     workloads(out, &services)?;
-    let mut claims = out.gauge("kube_persistentvolumeclaim_info", "A volume of a replica.")?;
+    let mut claims = out.gauge("kube_persistentvolumeclaim_info", "Information about a replica's volume.")?;
     for Pod { service, declared, replica, .. } in &pods {
         for volume in declared.unit.volumes.keys() {
             let claim = format!("{volume}-{}", pod_name(&service.name, replica.index));
             claims.add(&[("namespace", namespace_of(&service.name)), ("persistentvolumeclaim", &claim)], 1)?;
         }
     }
-    let mut known = out.gauge("kube_secret_info", "A secret.")?;
+    let mut known = out.gauge("kube_secret_info", "Information about a secret.")?;
     for (namespace, name) in secrets {
         known
             .add(&[("namespace", namespace.as_ref().map_or("default", Name::as_str)), ("secret", name.as_str())], 1)?;
     }
     let namespaces: BTreeSet<&str> = spec.namespaces.keys().map(Name::as_str).chain(["default"]).collect();
     for (name, help) in
-        [("kube_namespace_labels", "A namespace."), ("kube_namespace_created", "A namespace; its age is not known.")]
+        [("kube_namespace_labels", "Information about a namespace."), ("kube_namespace_created", "Present for each namespace; the creation time is not tracked.")]
     {
         let mut family = out.gauge(name, help)?;
         namespaces.iter().try_for_each(|namespace| family.add(&[("namespace", namespace)], 1))?;
@@ -97,17 +97,17 @@ pub fn expose_kubernetes(
     let each = |mut family: Family<'_>, value: fn(&NodeStatus) -> f64| {
         status.nodes.iter().try_for_each(|node| family.add(&[("node", node.name.as_str())], value(node)))
     };
-    each(out.gauge("kube_node_info", "A node.")?, |_| 1.0)?;
-    each(out.gauge("machine_cpu_cores", "The cores that replicas may reserve on a node.")?, |node| {
+    each(out.gauge("kube_node_info", "Information about a node.")?, |_| 1.0)?;
+    each(out.gauge("machine_cpu_cores", "Allocatable CPU cores of a node.")?, |node| {
         node.cpu.millis() as f64 / 1e3
     })?;
-    each(out.gauge("machine_memory_bytes", "The memory that replicas may reserve on a node.")?, |node| {
+    each(out.gauge("machine_memory_bytes", "Allocatable memory of a node.")?, |node| {
         node.memory.get() as f64
     })
 }
 
 fn pod_facts(out: &mut Exposition<'_>, pods: &[Pod<'_>]) -> fmt::Result {
-    let mut family = out.gauge("kube_pod_info", "A replica.")?;
+    let mut family = out.gauge("kube_pod_info", "Information about a replica.")?;
     for pod in pods {
         let labels = [
             ("node", pod.node.map_or("", |node| node.name.as_str())),
@@ -118,19 +118,19 @@ fn pod_facts(out: &mut Exposition<'_>, pods: &[Pod<'_>]) -> fmt::Result {
         ];
         pod.add(&mut family, &labels, 1)?;
     }
-    let mut family = out.gauge("kube_pod_container_info", "The declared program of a replica.")?;
+    let mut family = out.gauge("kube_pod_container_info", "The image or executable of a replica.")?;
     pods.iter().try_for_each(|pod| pod.add(&mut family, &[("image", &image_of(&pod.declared.unit.run))], 1))?;
-    let mut family = out.gauge("kube_pod_status_qos_class", "Every replica may use more CPU time than it reserves.")?;
+    let mut family = out.gauge("kube_pod_status_qos_class", "QoS class of a replica; all may burst above their CPU request.")?;
     pods.iter().try_for_each(|pod| pod.add(&mut family, &[("qos_class", "Burstable")], 1))?;
     let mut family =
-        out.gauge("kube_pod_container_resource_requests", "The cores and the bytes that a replica reserves.")?;
+        out.gauge("kube_pod_container_resource_requests", "CPU cores and memory bytes requested by a replica.")?;
     for pod in pods {
         pod.add(&mut family, &[("resource", "cpu")], pod.size().cpu.millis() as f64 / 1e3)?;
         pod.add(&mut family, &[("resource", "memory")], pod.size().memory.get() as f64)?;
     }
     let mut family = out.gauge(
         "kube_pod_container_resource_limits",
-        "The most that a replica gets: its node's cores, and its own bytes.",
+        "Resource limits of a replica: its node's CPU cores and its own memory limit.",
     )?;
     for pod in pods {
         pod.node.map_or(Ok(()), |node| pod.add(&mut family, &[("resource", "cpu")], node.cpu.millis() as f64 / 1e3))?;
@@ -146,25 +146,25 @@ fn pod_states(out: &mut Exposition<'_>, pods: &[Pod<'_>]) -> fmt::Result {
     let is_lost = |pod: &Pod<'_>| pod.node.is_some_and(|node| node.state == NodeState::Lost);
     pods.iter().try_for_each(|pod| pod.add(&mut family, &[("reason", "NodeLost")], u8::from(is_lost(pod))))?;
     let mut family =
-        out.counter("kube_pod_container_status_restarts", "The restarts of a replica that had ended by itself.")?;
+        out.counter("kube_pod_container_status_restarts", "Number of restarts after a replica exited unexpectedly.")?;
     pods.iter().try_for_each(|pod| pod.add(&mut family, &[], pod.replica.restarts))?;
     let only = |mut family: Family<'_>, more: &[(&str, &str)], test: fn(&Pod<'_>) -> bool| {
         pods.iter().filter(|pod| test(pod)).try_for_each(|pod| pod.add(&mut family, more, 1))
     };
     let has_failed = |pod: &Pod<'_>| pod.phase() == "Failed";
-    let unplaced = out.gauge("kube_pod_status_scheduled", "A replica that is on no node.")?;
+    let unplaced = out.gauge("kube_pod_status_scheduled", "1 if a replica is not placed on any node.")?;
     only(unplaced, &[("condition", "false")], |pod| pod.replica.node.is_none())?;
-    only(out.gauge("kube_pod_container_status_ready", "A healthy replica.")?, &[], |pod| {
+    only(out.gauge("kube_pod_container_status_ready", "1 if a replica is healthy.")?, &[], |pod| {
         pod.replica.state == ReplicaState::Healthy
     })?;
-    only(out.gauge("kube_pod_container_status_running", "A replica with a process.")?, &[], |pod| {
+    only(out.gauge("kube_pod_container_status_running", "1 if a replica's process is running.")?, &[], |pod| {
         pod.phase() == "Running"
     })?;
-    only(out.gauge("kube_pod_container_status_waiting", "A replica that has not started.")?, &[], |pod| {
+    only(out.gauge("kube_pod_container_status_waiting", "1 if a replica is waiting to start.")?, &[], |pod| {
         pod.phase() == "Pending"
     })?;
-    only(out.gauge("kube_pod_container_status_terminated", "A replica whose process has ended.")?, &[], has_failed)?;
-    let paused = out.gauge("kube_pod_container_status_waiting_reason", "A replica in the pause before a restart.")?;
+    only(out.gauge("kube_pod_container_status_terminated", "1 if a replica's process has exited.")?, &[], has_failed)?;
+    let paused = out.gauge("kube_pod_container_status_waiting_reason", "1 if a replica is in restart backoff.")?;
     only(paused, &[("reason", "CrashLoopBackOff")], has_failed)
 }
 
@@ -172,7 +172,7 @@ fn workloads(out: &mut Exposition<'_>, services: &[(&ServiceStatus, &Service)]) 
     for kind in ["Deployment", "StatefulSet", "DaemonSet"] {
         let label = kind.to_lowercase();
         let name = format!("kube_{label}_labels");
-        let mut family = out.gauge(&name, "A service. Those with volumes, and singletons, count as stateful sets.")?;
+        let mut family = out.gauge(&name, "Information about a service. Singletons and services with volumes count as StatefulSets.")?;
         let mut own = services.iter().filter(|(_, declared)| kind_of(declared) == kind);
         own.try_for_each(|(service, _)| family.add_service((&label, &service.name), &[], 1))?;
     }
@@ -181,10 +181,10 @@ fn workloads(out: &mut Exposition<'_>, services: &[(&ServiceStatus, &Service)]) 
             value(service, declared).map_or(Ok(()), |value| family.add_service((label, &service.name), &[], value))
         })
     };
-    let available = out.gauge("kube_deployment_status_replicas_available", "The healthy replicas of a service.")?;
+    let available = out.gauge("kube_deployment_status_replicas_available", "Number of healthy replicas of a service.")?;
     each(available, "deployment", |service, _| Some(service.healthy))?;
     let unavailable =
-        out.gauge("kube_deployment_status_replicas_unavailable", "The healthy replicas that a service lacks.")?;
+        out.gauge("kube_deployment_status_replicas_unavailable", "Number of unavailable replicas of a service.")?;
     each(unavailable, "deployment", |service, _| Some(service.desired.saturating_sub(service.healthy)))?;
     let with_ports = |_: &ServiceStatus, declared: &Service| (!declared.unit.ports.is_empty()).then_some(1);
     each(out.gauge("kube_service_info", "A service with ports.")?, "service", with_ports)?;

@@ -29,19 +29,19 @@ pub fn expose_node(out: &mut Exposition<'_>, node: &str, counters: &NodeCounters
             value(replica).map_or(Ok(()), |value| family.add_pod(pod(&replica.replica), &labels, value))
         })
     };
-    each(out.counter("container_cpu_usage_seconds", "The CPU time of a replica's run.")?, &|replica| {
+    each(out.counter("container_cpu_usage_seconds", "CPU time consumed by a replica since it started.")?, &|replica| {
         Some(replica.process?.cpu_time as f64 / 1e6)
     })?;
     each(
-        out.gauge("container_memory_working_set_bytes", "A replica's memory, without files that can be dropped.")?,
+        out.gauge("container_memory_working_set_bytes", "Working set of a replica, excluding reclaimable page cache.")?,
         &|replica| Some(replica.process?.memory as f64),
     )?;
     each(
-        out.counter("container_cpu_cfs_throttled_seconds", "The time for which a limit has held a replica back.")?,
+        out.counter("container_cpu_cfs_throttled_seconds", "Time for which a replica was CPU-throttled.")?,
         &|replica| replica.process.map(|_| replica.throttled_time as f64 / 1e6),
     )?;
     each(
-        out.counter("container_oom_events", "The processes of a replica that were killed for want of memory.")?,
+        out.counter("container_oom_events", "Number of OOM kills in a replica.")?,
         &|replica| Some(replica.oom_kills as f64),
     )?;
     each(
@@ -49,7 +49,7 @@ pub fn expose_node(out: &mut Exposition<'_>, node: &str, counters: &NodeCounters
         &|replica| Some(replica.last_exit?.code.into()),
     )?;
     let mut reasons =
-        out.gauge("kube_pod_container_status_last_terminated_reason", "The way in which a replica's last run ended.")?;
+        out.gauge("kube_pod_container_status_last_terminated_reason", "Reason for a replica's last termination.")?;
     for replica in &counters.replicas {
         let reason = match replica.last_exit {
             None => continue,
@@ -61,7 +61,7 @@ pub fn expose_node(out: &mut Exposition<'_>, node: &str, counters: &NodeCounters
     }
     networks(out, node, counters)?;
     volumes(out, node, counters)?;
-    let mut queries = out.counter("icefield_dns_queries", "The DNS queries that this node has got.")?;
+    let mut queries = out.counter("icefield_dns_queries", "Number of DNS queries received by this node.")?;
     for (outcome, count) in ["answered", "forwarded", "dropped"].into_iter().zip(counters.dns_queries) {
         queries.add(&[("node", node), ("outcome", outcome)], count as f64)?;
     }
@@ -79,7 +79,7 @@ fn networks(out: &mut Exposition<'_>, node: &str, counters: &NodeCounters) -> fm
         for (way, verb) in ["receive", "transmit"].into_iter().enumerate() {
             let name = format!("container_network_{verb}_{noun}");
             let mut family =
-                out.counter(&name, "The traffic of the network that a replica is in: its own, or the node's.")?;
+                out.counter(&name, "Traffic of a replica's network namespace: its own, or the node's.")?;
             for replica in counters.replicas.iter().filter(|replica| replica.process.is_some()) {
                 let interface = if replica.network.is_some() { "own" } else { "node" };
                 let value = values(replica.network.unwrap_or(counters.network))[kind][way];

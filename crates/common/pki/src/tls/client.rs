@@ -101,7 +101,7 @@ fn own_name(identity: Identity) -> String {
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("{identity} answers where {expected:?} was expected")]
+#[error("unexpected peer {identity}, expected {expected:?}")]
 struct Unexpected {
     expected: ExpectedPeer,
     identity: Identity,

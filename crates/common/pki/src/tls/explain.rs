@@ -34,20 +34,20 @@ fn words(error: &rustls::Error) -> Option<String> {
                 "the peer's certificate is not valid yet; check both clocks"
             }
             Peer::UnknownIssuer | Peer::BadSignature => {
-                "the peer's certificate was issued by an authority that is not trusted here: the address belongs to another \
-                 cluster, or this one has a new authority, and you need a new token to log in or join again"
+                "the peer's certificate was issued by an unknown certificate authority: either the address belongs to another \
+                 cluster, or the CA was replaced and you need a new token to log in or join again"
             }
             Peer::NotValidForName | Peer::NotValidForNameContext { .. } => {
-                "the peer is of this cluster and not the one that was expected; check the address"
+                "the peer belongs to this cluster but is not the expected machine; check the address"
             }
             _ => return None,
         },
         rustls::Error::AlertReceived(alert) => match alert {
             AlertDescription::CertificateExpired => {
-                "the peer says that our certificate has expired; check both clocks, then why it was not renewed"
+                "the peer reports that our certificate has expired; check both clocks, then why it was not renewed"
             }
             AlertDescription::UnknownCA | AlertDescription::DecryptError => {
-                "the peer does not trust the authority of our certificate; check whether the address belongs to this cluster"
+                "the peer does not trust our CA; check that the address belongs to this cluster"
             }
             _ => return None,
         },

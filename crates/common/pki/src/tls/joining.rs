@@ -34,8 +34,8 @@ struct PinVerifier {
 
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "the server does not belong to the authority that the token or --ca names ({pinned}): it is another cluster's, or the \
-     authority was rotated since; check the address, or get a new token or fingerprint"
+    "the server's certificate was not issued by the certificate authority pinned by the token or --ca ({pinned}): the server \
+     belongs to another cluster, or the CA was rotated; check the address, or get a new token or fingerprint"
 )]
 struct PinMismatch {
     pinned: Fingerprint,

@@ -54,6 +54,6 @@ impl Serialize for TokenId {
 impl<'de> Deserialize<'de> for TokenId {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let text = Cow::<'de, str>::deserialize(deserializer)?;
-        text.parse().map_err(|_| serde::de::Error::custom("a token's id has eight of a-z and 2-7"))
+        text.parse().map_err(|_| serde::de::Error::custom("invalid token ID: must be eight characters of a-z and 2-7"))
     }
 }

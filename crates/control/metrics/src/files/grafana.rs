@@ -47,10 +47,10 @@ fn cluster() -> Vec<Panel> {
     let own = vec![
         ("Replicas", "none", replica_charts(CLUSTER)),
         one("Nodes", "none", "{{state}}", "max by (state) (icefield_nodes{$C})"),
-        one("Replicas on no node", "none", "unplaced", r#"sum(icefield_service_replicas{$C,state="unplaced"})"#),
+        one("Unplaced replicas", "none", "unplaced", r#"sum(icefield_service_replicas{$C,state="unplaced"})"#),
         one("Rollouts", "none", "{{state}}", "count by (state) (icefield_rollout_info{$C})"),
         one(
-            "Time of the leader's decisions",
+            "Reconcile duration",
             "s",
             "p99",
             "histogram_quantile(0.99, sum by (le) (rate(icefield_decision_seconds_bucket{$C}[$W])))",
@@ -65,7 +65,7 @@ fn cluster() -> Vec<Panel> {
             "sum by (outcome) (rate(icefield_cache_fetches_total{$C}[$W]))",
         ),
         one(
-            "Memory of servers",
+            "Server memory",
             "bytes",
             "{{instance}}",
             r#"process_resident_memory_bytes{$C,job="icefield-servers"}"#,

@@ -109,7 +109,7 @@ impl DeclaredSlo<'_> {
             let _ = write!(
                 text,
                 "      - alert: ErrorBudgetBurn\n        labels: {{severity: {severity}, {labels}}}\n        annotations: {{summary: {}}}\n        expr: {}\n",
-                quoted(&format!("{service} is about to miss its objective {name} of {}", objective.objective)),
+                quoted(&format!("{service} is about to miss its SLO {name} of {}", objective.objective)),
                 quoted(&conditions.collect::<Vec<_>>().join(" or ")),
             );
         }

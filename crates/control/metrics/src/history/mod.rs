@@ -76,7 +76,7 @@ impl Tier {
 
 /// A failure of the database.
 #[derive(Debug, thiserror::Error)]
-#[error("the history cannot be used: {0}")]
+#[error("metrics history error: {0}")]
 pub struct HistoryError(redb::Error);
 
 impl<E: Into<redb::Error>> From<E> for HistoryError {

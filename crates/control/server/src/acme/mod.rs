@@ -37,11 +37,11 @@ enum AcmeError {
     Protocol(#[from] instant_acme::Error),
     #[error("{0}")]
     External(#[from] ExternalError),
-    #[error("the authority says: {0}")]
+    #[error("the ACME server returned an error: {0}")]
     Rejected(String),
-    #[error("the authority {0}")]
+    #[error("the ACME server {0}")]
     Unexpected(&'static str),
-    #[error("the servers could not store or read it")]
+    #[error("cannot read or write ACME data in the cluster state")]
     Cluster,
 }
 
@@ -100,7 +100,7 @@ async fn run_as_leader(app: &Arc<App>) {
 /// Returns the condition of a gateway whose last order for a host name has failed.
 fn condition((gateway, failures): (&ServiceName, &BTreeMap<String, Backoff>)) -> Option<Condition> {
     let (host, Backoff { error, .. }) = failures.first_key_value()?;
-    let message = format!("the gateway {gateway} gets no certificate for {host}: {error}");
+    let message = format!("gateway {gateway} cannot obtain a certificate for {host}: {error}");
     Some(Condition::new(ConditionKind::CertificateInvalid, Severity::Ticket, format!("service/{gateway}"), message))
 }
 
@@ -202,7 +202,7 @@ impl Round<'_> {
             host.into(),
             Backoff { acme: self.acme.clone(), error: error.to_string(), delay, until: Instant::now() + delay },
         );
-        self.record_event(format!("no certificate for {host}; the next attempt is in {} min: {error}", delay.as_secs() / 60))
+        self.record_event(format!("cannot obtain a certificate for {host}, retrying in {} min: {error}", delay.as_secs() / 60))
             .await;
     }
 

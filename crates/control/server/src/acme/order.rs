@@ -33,7 +33,7 @@ impl HostOrder {
     ) -> Result<Self, AcmeError> {
         let mut order = account.new_order(&NewOrder::new(&[Identifier::Dns(host.into())])).await?;
         let mut authorizations = order.authorizations();
-        let mut authorization = authorizations.next().await.ok_or(AcmeError::Unexpected("asks for no proof"))??;
+        let mut authorization = authorizations.next().await.ok_or(AcmeError::Unexpected("returned no authorization"))??;
         // A CA remembers a recent proof.
         if authorization.status == AuthorizationStatus::Valid {
             return Ok(Self { order, record: None });
@@ -61,16 +61,16 @@ impl HostOrder {
         self.change_record(app, acme, "present").await?;
         let proved = self.solve_challenges(acme).await;
         if let Err(error) = self.change_record(app, acme, "cleanup").await {
-            tracing::warn!(%error, "the DNS record of a challenge stays");
+            tracing::warn!(%error, "cannot remove the DNS challenge record");
         }
         proved?;
         let key = self.order.finalize().await?;
         let chain = self.order.poll_certificate(&POLLING).await?;
-        let renew = renewal_time(&chain).ok_or(AcmeError::Unexpected("has sent no certificate"))?;
+        let renew = renewal_time(&chain).ok_or(AcmeError::Unexpected("returned no certificate"))?;
         // Otherwise a wrong clock would make the leader order certificates without a pause.
         if renew <= app.clock.now() {
             return Err(AcmeError::Unexpected(
-                "has sent a certificate that is about to expire; check the servers' clocks",
+                "returned a certificate that is about to expire; check the servers' clocks",
             ));
         }
         Ok(IssuedCertificate { pem: format!("{}\n{key}", chain.trim_end()), directory: acme.directory.clone(), renew })
@@ -94,7 +94,7 @@ impl HostOrder {
         {
             return Err(AcmeError::Rejected(reason));
         }
-        Err(status.map_or_else(Into::into, |_| AcmeError::Unexpected("has not accepted the proof")))
+        Err(status.map_or_else(Into::into, |_| AcmeError::Unexpected("did not validate the challenge")))
     }
 
     /// Runs the command for DNS-01 with the arguments that lego's provider `exec` uses: the action, the name and the value.

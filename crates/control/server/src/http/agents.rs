@@ -40,12 +40,12 @@ impl AgentClient {
     /// The agent has not been seen yet, or has not registered a URL at which it can be asked.
     pub(crate) fn of(app: &App, state: &State, node: &Name) -> Result<Self, ApiError> {
         let Some(record) = state.nodes.get(node) else {
-            return Err(ApiError::not_found(format!("there is no node {node}, or its agent has not been seen yet")));
+            return Err(ApiError::not_found(format!("node {node} not found, or its agent has not registered yet")));
         };
         let url = record.api.parse::<AgentUrl>().ok().filter(|url| url.is_secure() == app.keyring.is_some());
         let url = url.ok_or_else(|| {
             let message = format!(
-                "the agent of node {node} has no URL at which this server can reach it; `icefield node list` says more"
+                "the agent on node {node} has no URL that this server can reach; see `icefield node list`"
             );
             ApiError::new(ErrorCode::Conflict, message)
         })?;
@@ -64,7 +64,7 @@ impl AgentClient {
                 true => answer.chunk().await.map_err(io::Error::other),
                 false => match tokio::time::timeout(IDLE_TIMEOUT, answer.chunk()).await {
                     Ok(chunk) => chunk.map_err(io::Error::other),
-                    Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "the agent does not go on")),
+                    Err(_) => Err(io::Error::new(io::ErrorKind::TimedOut, "timed out reading from the agent")),
                 },
             };
             match chunk {
@@ -97,7 +97,7 @@ impl AgentClient {
     fn unreadable(&self) -> ApiError {
         ApiError::new(
             ErrorCode::Conflict,
-            format!("the agent of node {} gave no answer that this server understands", self.node),
+            format!("invalid response from the agent on node {}", self.node),
         )
     }
 
@@ -140,7 +140,7 @@ impl AgentClient {
             Ok(Ok(answer)) if answer.status().is_success() => Ok(answer),
             Ok(Ok(answer)) => Err(self.rejection(answer, time_limit).await),
             Ok(Err(_)) | Err(_) => {
-                let message = format!("the agent of node {} does not answer", self.node);
+                let message = format!("the agent on node {} is unreachable", self.node);
                 Err(ApiError::new(ErrorCode::Conflict, message))
             }
         }
@@ -154,10 +154,10 @@ impl AgentClient {
         match body.and_then(|body| serde_json::from_slice::<ErrorBody>(&body).ok()) {
             Some(ErrorBody { code, message, .. }) => {
                 let code = if code == ErrorCode::NotFound { code } else { ErrorCode::Conflict };
-                ApiError::new(code, format!("the agent of node {node} says: {}", Line::from(message)))
+                ApiError::new(code, format!("agent on node {node}: {}", Line::from(message)))
             }
             None => {
-                ApiError::new(ErrorCode::Conflict, format!("the agent of node {node} answers with status {status}"))
+                ApiError::new(ErrorCode::Conflict, format!("the agent on node {node} returned status {status}"))
             }
         }
     }

@@ -290,18 +290,18 @@ pub(crate) fn settle(applied: Applied) -> Result<StateVersion, ApiError> {
     match applied {
         Applied::Done(version) | Applied::Unchanged(version) => Ok(version),
         Applied::Rejected(rejection) => Err(rejection.into()),
-        Applied::Outdated(Outdated::Spec(details)) => Err(outdated("another spec was put in force", details)),
+        Applied::Outdated(Outdated::Spec(details)) => Err(outdated("another spec was applied", details)),
         Applied::Outdated(Outdated::Basis) => Err(outdated("the nodes or the placement have changed", Vec::new())),
         Applied::KeyReused => Err(ApiError::new(
             ErrorCode::KeyReused,
-            "this idempotency key was another request's; give each request a key of its own",
+            "this idempotency key was already used for a different request; use a unique key per request",
         )),
     }
 }
 
 /// Refuses a plan that no longer matches what would happen.
 pub(crate) fn outdated(what: &str, details: Vec<String>) -> ApiError {
-    let message = format!("the plan is out of date: {what} since it was made; nothing was changed, plan again");
+    let message = format!("the plan is out of date: {what} since it was created; nothing was changed, plan again");
     ErrorBody { code: ErrorCode::PlanOutdated, message, details }.into()
 }
 

@@ -10,8 +10,8 @@ use super::error::ApiError;
 /// Runs a long computation on a thread where it does not hold up other tasks.
 pub(crate) async fn blocking<T: Send + 'static>(compute: impl FnOnce() -> T + Send + 'static) -> Result<T, ApiError> {
     icefield_raft::blocking(compute).await.map_err(|error| {
-        tracing::error!(%error, "an answer could not be computed; this is a mistake in icefield");
-        ApiError::new(ErrorCode::Internal, "this server made a mistake; its log says more")
+        tracing::error!(%error, "cannot compute a response; this is a bug in Icefield");
+        ApiError::new(ErrorCode::Internal, "internal server error; see the server log")
     })
 }
 

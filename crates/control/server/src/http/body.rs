@@ -23,7 +23,7 @@ pub(crate) async fn read(
     limit: usize,
     mut hold: impl FnMut(usize) -> Result<(), ApiError>,
 ) -> Result<Bytes, ApiError> {
-    let too_large = || ApiError::new(ErrorCode::TooLarge, format!("the body is larger than {}", size(limit)));
+    let too_large = || ApiError::new(ErrorCode::TooLarge, format!("the request body is larger than {}", size(limit)));
     if usize::try_from(least(&body)).map_or(true, |size| size > limit) {
         return Err(too_large());
     }
@@ -34,13 +34,13 @@ pub(crate) async fn read(
         let delay = Instant::now() + BODY_IDLE_TIMEOUT;
         let chunk = match tokio::time::timeout_at(delay.min(end), chunks.next()).await {
             Ok(Some(Ok(chunk))) => chunk,
-            Ok(Some(Err(error))) => return Err(ApiError::invalid(format!("the body ended early: {error}"))),
+            Ok(Some(Err(error))) => return Err(ApiError::invalid(format!("the request body is truncated: {error}"))),
             Ok(None) => return Ok(whole.freeze()),
             Err(_) if delay < end => {
-                return Err(ApiError::invalid(format!("the body did not go on for {} seconds", BODY_IDLE_TIMEOUT.as_secs())));
+                return Err(ApiError::invalid(format!("the request body stalled for {} seconds", BODY_IDLE_TIMEOUT.as_secs())));
             }
             Err(_) => {
-                return Err(ApiError::invalid(format!("the body was not there after {} seconds", BODY_TIMEOUT.as_secs())));
+                return Err(ApiError::invalid(format!("timed out after {} seconds reading the request body", BODY_TIMEOUT.as_secs())));
             }
         };
         if whole.len() + chunk.len() > limit {
@@ -108,8 +108,8 @@ pub(crate) async fn json<T: DeserializeOwned + Send + 'static>(body: Bytes) -> R
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
     // The library would take a list for the fields of an object, in their order, and an empty one for all their defaults.
     if body.trim_ascii_start().starts_with(b"[") {
-        return Err(ApiError::invalid("the body is a list, and no operation takes one"));
+        return Err(ApiError::invalid("invalid request body: must not be a JSON array"));
     }
     serde_json::from_slice(body)
-        .map_err(|error| ApiError::invalid(format!("the body is not what this operation takes: {error}")))
+        .map_err(|error| ApiError::invalid(format!("invalid request body: {error}")))
 }

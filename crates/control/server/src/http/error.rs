@@ -48,17 +48,17 @@ impl ApiError {
 
     /// Refuses a request because this server has too much to do; `why` says with what.
     pub(crate) fn overloaded(why: impl std::fmt::Display) -> Self {
-        Self::new(ErrorCode::Overloaded, format!("this server has enough to do: {why}; try again in a moment"))
+        Self::new(ErrorCode::Overloaded, format!("server overloaded: {why}; try again in a moment"))
     }
 
     /// Refuses a request because this server is stopping. Another one may be asked.
     pub(crate) fn shutting_down() -> Self {
-        Self::new(ErrorCode::Unavailable, "this server is ending; ask another one")
+        Self::new(ErrorCode::Unavailable, "this server is shutting down; try another one")
     }
 
     /// Refuses a request because this server does not lead. Another one may be asked.
     pub(crate) fn not_leader() -> Self {
-        let body = ErrorBody::new(ErrorCode::Unavailable, "the servers have no leader at the moment; try again");
+        let body = ErrorBody::new(ErrorCode::Unavailable, "the cluster currently has no leader; try again");
         Self { body, retry: Some(NOT_APPLIED) }
     }
 
@@ -70,7 +70,7 @@ impl ApiError {
             let names = unreachable.join(", ");
             let verb = if unreachable.len() == 1 { "does" } else { "do" };
             failure.body.message = format!(
-                "the servers have no leader: {names} {verb} not answer, and more than half of the servers must"
+                "the cluster has no leader: {names} {verb} not respond, and a quorum needs more than half of the servers"
             );
         }
         failure
@@ -79,12 +79,12 @@ impl ApiError {
     /// Reports that the request may or may not have been carried out. `conditions` are the known problems of servers.
     pub(crate) fn unknown(conditions: &[NodeCondition]) -> Self {
         let why = match conditions {
-            [] => "most of them may be down".to_owned(),
+            [] => "quorum may be lost".to_owned(),
             conditions => conditions.iter().filter_map(reason).collect::<Vec<_>>().join(", "),
         };
         let message = format!(
-            "the servers could not agree in time: {why}; the change may be done or not. Look at the status before you repeat \
-             it (a program can repeat it safely with the same idempotency key)"
+            "timed out waiting for the change to commit: {why}; it may or may not have been applied. Check the status before you \
+             retry (API clients can retry safely with the same idempotency key)"
         );
         Self { body: ErrorBody::new(ErrorCode::Unavailable, message), retry: Some(MAYBE_APPLIED) }
     }
@@ -94,7 +94,7 @@ impl ApiError {
 fn reason(condition: &NodeCondition) -> Option<String> {
     let server = condition.machine.name();
     match &condition.kind {
-        NodeConditionKind::Unreachable => Some(format!("server {server} does not answer")),
+        NodeConditionKind::Unreachable => Some(format!("server {server} is unreachable")),
         NodeConditionKind::FullDisk(disk) => Some(format!("the disk of server {server} is nearly full ({disk})")),
         NodeConditionKind::CertificateExpiring { .. } | NodeConditionKind::RunawayClock { .. } => None,
     }
@@ -128,15 +128,14 @@ impl From<ProposeError> for ApiError {
             ProposeError::NotLeader => Self::not_leader(),
             ProposeError::Unknown => Self::unknown(&[]),
             ProposeError::Overloaded => {
-                Self::new(ErrorCode::Overloaded, "the leading server has enough changes waiting; try again in a moment")
+                Self::new(ErrorCode::Overloaded, "the leader has too many pending writes; try again in a moment")
             }
             ProposeError::Unconfirmed => Self::new(
                 ErrorCode::Unavailable,
-                "most of the servers do not answer, so what is true cannot be known for sure; see whether they run and \
-                 reach each other",
+                "cannot serve a consistent read without a quorum; check that the servers are running and can reach each other",
             ),
             ProposeError::Full(full) => Self::new(ErrorCode::ReadOnly, full.to_string()),
-            ProposeError::Stopped(reason) => Self::new(ErrorCode::Unavailable, format!("this server stops: {reason}")),
+            ProposeError::Stopped(reason) => Self::new(ErrorCode::Unavailable, format!("this server is stopping: {reason}")),
         }
     }
 }

@@ -76,7 +76,7 @@ pub(crate) struct RequestLimit {
 pub(crate) const fn request_limit(kind: RequestKind) -> RequestLimit {
     let (total, divisor, noun) = match kind {
         RequestKind::Heartbeat => (65_536, 256, "heartbeats"),
-        RequestKind::NodeConfig => (163_840, 640, "agents that wait"),
+        RequestKind::NodeConfig => (163_840, 640, "agent long polls"),
         RequestKind::Watch => (1_024, 4, "watches"),
         RequestKind::Read => (256, 4, "reads"),
         RequestKind::Write => (4_096, 4, "changes"),

@@ -23,7 +23,7 @@ pub(super) fn named(state: &State, text: &str, namespaces: &BTreeSet<Name>) -> R
         Ok(found) => Ok(found),
         Err(NotFound::Unknown) => Ok(written.literal().clone()),
         Err(several) => {
-            let message = format!("{written} can be any of {}; say which", several.candidates());
+            let message = format!("{written} is ambiguous; specify one of {}", several.candidates());
             Err(ApiError::new(ErrorCode::Conflict, message))
         }
     }
@@ -40,6 +40,6 @@ pub(super) fn readable(state: &State, text: &str, sender: &Sender) -> Result<Ser
     } else if state.services.contains_key(&name) || state.jobs.contains_key(&name) {
         Err(ApiError::new(ErrorCode::Forbidden, format!("{name} is outside the namespaces of {}", sender.caller)))
     } else {
-        Err(ApiError::not_found(format!("there is no service or job {name}")))
+        Err(ApiError::not_found(format!("service or job {name} not found")))
     }
 }

@@ -171,11 +171,11 @@ pub(crate) fn router(app: Arc<App>) -> Router {
 }
 
 async fn unknown(uri: Uri) -> ApiError {
-    ApiError::not_found(format!("there is nothing at {}; /v1/openapi.json describes what there is", uri.path()))
+    ApiError::not_found(format!("path {} not found; see /v1/openapi.json", uri.path()))
 }
 
 async fn wrong_method(method: Method, uri: Uri) -> ApiError {
-    let message = format!("{} does not take {method}; /v1/openapi.json describes what it takes", uri.path());
+    let message = format!("{} does not allow {method}; see /v1/openapi.json", uri.path());
     ApiError::new(ErrorCode::MethodNotAllowed, message)
 }
 

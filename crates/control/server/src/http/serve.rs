@@ -123,7 +123,7 @@ impl Host for RouterService {
         if let Some(identity) = member
             && let Err(full) = claim_slot(&slot, &identity)
         {
-            tracing::warn!(%identity, slots = full.slots, "a machine is turned away: there are too many connections");
+            tracing::warn!(%identity, slots = full.slots, "rejected a machine's connection: too many connections");
             return None;
         }
         let peer = Arc::new(Peer { from: address.to_string(), presented });
@@ -183,8 +183,8 @@ impl Service<Request<Incoming>> for Requests {
 
 /// Returns the response to a request whose handler has panicked.
 fn panicked(path: &str) -> Response<Body> {
-    tracing::error!(path, "a request could not be handled; this is a mistake in icefield");
-    ApiError::new(ErrorCode::Internal, "this server made a mistake; its log says more").into_response()
+    tracing::error!(path, "a request handler panicked; this is a bug in Icefield");
+    ApiError::new(ErrorCode::Internal, "internal server error; see the server log").into_response()
 }
 
 #[cfg(test)]

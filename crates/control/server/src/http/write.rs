@@ -57,7 +57,7 @@ impl<S: Send + Sync> FromRequest<S> for Write {
         let uri = request.uri().clone();
         let author = request.extensions().get::<Sender>().map(|sender| sender.author.clone());
         let key = request.headers().get(KEY).cloned();
-        let key = key.ok_or_else(|| ApiError::invalid("a request that changes something needs an idempotency key"))?;
+        let key = key.ok_or_else(|| ApiError::invalid("a write request needs an idempotency key"))?;
         // Another user with the same key must not get a response that is not theirs.
         let user = author.as_ref().map(|author: &Author| author.who.as_bytes());
         let key = Fingerprint::of(iter::once(key.as_bytes()).chain(user));

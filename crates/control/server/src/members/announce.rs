@@ -32,7 +32,7 @@ where
             }
         };
         if let Err(error) = announced {
-            tracing::debug!(error, "the group does not know yet where this server is");
+            tracing::debug!(error, "cannot announce this server's address yet");
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }

@@ -76,7 +76,7 @@ impl<A: ServerDiscovery> Search<A> {
         let DiscoveryResult { has_quorum, servers, as_of, answered, .. } = match self.query_twice(known).await {
             Ok(result) => result,
             Err(error) => {
-                tracing::warn!(%error, "there is no leader, and most of the servers that this one knows are not trusted here");
+                tracing::warn!(%error, "no leader, and this server does not trust a quorum of its known peers");
                 return;
             }
         };
@@ -92,7 +92,7 @@ impl<A: ServerDiscovery> Search<A> {
         if has_quorum && was_member && !is_member {
             self.group.leave();
         } else if is_news {
-            tracing::info!(servers = answered.join(" "), "the cluster has other servers than this one knew");
+            tracing::info!(servers = answered.join(" "), "discovered a change in cluster membership");
             self.peer_reports.record(as_of, servers);
         }
     }

@@ -38,8 +38,8 @@ pub(super) async fn run(app: &App) {
             let exported = Export { app, state: &state, spec, collector }.all().await;
             if std::mem::replace(&mut has_failed, exported.is_err()) != has_failed {
                 let message = exported.map_or_else(
-                    |error| format!("metrics do not reach the collector: {error}"),
-                    |()| "metrics reach the collector again".into(),
+                    |error| format!("cannot export metrics to the collector: {error}"),
+                    |()| "metrics export to the collector has recovered".into(),
                 );
                 add_event(app, EventKind::Leader, "telemetry".into(), message).await;
             }

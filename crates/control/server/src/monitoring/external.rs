@@ -23,13 +23,13 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// only this machine should reach.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ExternalError {
-    #[error("the answer has the status {0}")]
+    #[error("unexpected HTTP status {0}")]
     Status(StatusCode),
-    #[error("no answer has come in time")]
+    #[error("request timed out")]
     Slow,
-    #[error("the answer is not what was expected")]
+    #[error("unexpected response")]
     Unexpected,
-    #[error("the secret {0} cannot be used; `icefield secret set {0}` sets it")]
+    #[error("secret {0} is missing or invalid; set it with `icefield secret set {0}`")]
     Secret(Name),
     #[error("{0}")]
     Other(String),
@@ -69,7 +69,7 @@ impl ExternalClients {
         let is_secure = url.starts_with("https:");
         let http = self.clients[usize::from(is_secure)].get_or_try_init(async || {
             let failed = |error: String| {
-                ExternalError::Other(format!("no authority is known ({}: {error})", self.authorities.display()))
+                ExternalError::Other(format!("cannot load CA certificates ({}: {error})", self.authorities.display()))
             };
             let mut tls = None;
             if is_secure {

@@ -73,18 +73,18 @@ impl Objectives {
 
 fn describe(service: &ServiceName, status: &ObjectiveStatus) -> String {
     let ObjectiveStatus { name, declared, budget_left, burn_rate, exhausted_in, alert, .. } = status;
-    let goal = format!("its objective {name} ({})", declared.objective);
+    let goal = format!("its SLO {name} ({})", declared.objective);
     let left = match *budget_left > 0.0 {
         true => format!("{:.0}% of its error budget is left", budget_left * 100.0),
-        false => "its error budget is used up".to_owned(),
+        false => "its error budget is exhausted".to_owned(),
     };
     match (alert, exhausted_in) {
-        (None, _) => format!("{service} is back on course for {goal}; {left}"),
+        (None, _) => format!("{service} is back on track for {goal}; {left}"),
         (Some(_), Some(exhausted_in)) => format!(
-            "{service} is about to miss {goal}; {left}, and lasts {} at {burn_rate:.1} times the allowed pace",
+            "{service} is about to miss {goal}; {left}, which lasts {} at a burn rate of {burn_rate:.1}",
             roughly(*exhausted_in)
         ),
-        (Some(_), None) => format!("{service} misses {goal}, at {burn_rate:.1} times the allowed pace; {left}"),
+        (Some(_), None) => format!("{service} misses {goal}, with a burn rate of {burn_rate:.1}; {left}"),
     }
 }
 

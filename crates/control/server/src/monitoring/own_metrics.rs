@@ -62,21 +62,21 @@ impl ServerMetrics {
         out.gauge("icefield_build_info", "The version of this server.")?
             .add(&[("version", env!("CARGO_PKG_VERSION"))], 1)?;
         out.process(own_process())?;
-        out.gauge("icefield_raft_leader", "1 if this server leads.")?.add(&[], u8::from(self.status.is_some()))?;
-        out.gauge("icefield_raft_term", "The term, which rises with each election.")?.add(&[], term)?;
-        out.gauge("icefield_raft_servers", "The servers of the group.")?.add(&[], self.servers as f64)?;
+        out.gauge("icefield_raft_leader", "1 if this server is the leader.")?.add(&[], u8::from(self.status.is_some()))?;
+        out.gauge("icefield_raft_term", "The current Raft term.")?.add(&[], term)?;
+        out.gauge("icefield_raft_servers", "Number of servers in the Raft group.")?.add(&[], self.servers as f64)?;
         out.gauge("icefield_raft_last_index", "The index of the last log entry that this server has.")?
             .add(&[], stored)?;
         out.counter("icefield_raft_applied_entries", "The log entries that this server has applied.")?
             .add(&[], applied)?;
         out.histogram(
             "icefield_decision_seconds",
-            "The time for placement and the next steps of rollouts.",
+            "Duration of a reconcile pass: placement and rollout steps.",
             &self.decisions,
         )?;
-        out.gauge("icefield_cache_packages", "The packages that the servers keep.")?
+        out.gauge("icefield_cache_packages", "Packages stored on the servers.")?
             .add(&[], self.state.packages().len() as f64)?;
-        out.gauge("icefield_history_bytes", "The size of this server's history.")?
+        out.gauge("icefield_history_bytes", "Size of this server's metrics history.")?
             .add(&[], self.history_bytes as f64)?;
         let Some((status, spec)) = self.status.as_ref().zip(self.state.spec.as_ref()) else { return Ok(()) };
         let secrets: Vec<_> =
@@ -111,9 +111,9 @@ pub(crate) async fn replica_metrics(app: &App, state: &State, replica: &ReplicaI
     let declared = state.spec.as_ref().and_then(|spec| spec.services.get(service));
     let endpoint = declared.and_then(|service| service.metrics.as_ref());
     let endpoint =
-        endpoint.ok_or_else(|| ApiError::not_found(format!("there is no service {service} that declares metrics")))?;
+        endpoint.ok_or_else(|| ApiError::not_found(format!("service {service} not found, or it declares no metrics")))?;
     let placed =
-        state.placed.get(replica).ok_or_else(|| ApiError::not_found(format!("replica {replica} is on no node")))?;
+        state.placed.get(replica).ok_or_else(|| ApiError::not_found(format!("replica {replica} is not placed on any node")))?;
     let path = format!(
         "/v1/replicas/{}/{index}/metrics?port={}&path={}",
         service.file_name(),

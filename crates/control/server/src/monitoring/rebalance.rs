@@ -53,7 +53,7 @@ pub(super) async fn run(app: &Arc<App>) {
         last = Instant::now();
         // A rollout or another change is in the way. The next round has the same chance.
         if let Err(failure) = round(app, rule).await {
-            tracing::debug!(?failure, "the rule for rebalancing has skipped a round");
+            tracing::debug!(?failure, "skipped a scheduled rebalance");
         }
     }
 }
@@ -78,7 +78,7 @@ async fn round(app: &App, rule: RebalanceRule) -> Result<(), ApiError> {
     }
     let command = rebalance::start_command(app, state, RebalanceStart { version, changes, reservations }).await?;
     if let Err(error) = app.group.propose(command).await {
-        tracing::debug!(%error, "a plan of the rule for rebalancing was not agreed on");
+        tracing::debug!(%error, "cannot commit a scheduled rebalance");
     }
     Ok(())
 }

@@ -29,7 +29,7 @@ impl HistoryStore {
         work: impl FnOnce(&History) -> Result<T, HistoryError> + Send + 'static,
     ) -> Result<T, ApiError> {
         let _guard = self.readers.acquire().await;
-        let failure = || ApiError::new(ErrorCode::Unavailable, "this server cannot read its history; its log says why");
+        let failure = || ApiError::new(ErrorCode::Unavailable, "cannot read the metrics history; see the server log");
         self.with(work).await.ok_or_else(failure)
     }
 
@@ -61,7 +61,7 @@ impl HistoryStore {
         let closed = blocking(move || {
             let mut open = open.lock();
             if is_damaged && std::fs::remove_file(&path).is_ok() {
-                tracing::warn!(path = %path.display(), "the history was damaged, and is copied anew from the other servers");
+                tracing::warn!(path = %path.display(), "the metrics history was corrupt; restoring it from the other servers");
             }
             *open = None;
         });

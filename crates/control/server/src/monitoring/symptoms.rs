@@ -36,7 +36,7 @@ impl ErrorRates {
             let message =
                 format!("gateways responded with 5xx to {errors} of the last {requests} requests for {service}");
             Condition::new(ConditionKind::HighErrorRate, Severity::Page, format!("service/{service}"), message)
-                .hint(format!("`icefield logs {service}` may say why"))
+                .hint(format!("check `icefield logs {service}`"))
         };
         failing.map(condition).collect()
     }

@@ -123,7 +123,7 @@ impl Trace {
             let looked =
                 app.look(app.group.state().await, move |state, seen| Some(view::services(state, seen?, &names)));
             let Ok(Some(services)) = looked.await else {
-                error = Some("another server leads now, and goes on without this trace".into());
+                error = Some("the leader changed; the rollout continues without this trace".into());
                 break;
             };
             let now = app.clock.now();
@@ -161,8 +161,8 @@ impl Trace {
             Some((RolloutState::Failed | RolloutState::RollingBack | RolloutState::RolledBack, message)) => {
                 Some(Err(message.clone()))
             }
-            _ if service.revision != followed.revision => Some(Err("another revision has replaced it".into())),
-            _ if now > self.began + MAX_TRACE_DURATION => Some(Err(format!("it is not done after {MAX_TRACE_DURATION}"))),
+            _ if service.revision != followed.revision => Some(Err("superseded by another revision".into())),
+            _ if now > self.began + MAX_TRACE_DURATION => Some(Err(format!("not finished after {MAX_TRACE_DURATION}"))),
             Some((RolloutState::Progressing, _)) => None,
             _ => (service.healthy >= service.desired).then_some(Ok(())),
         };
@@ -181,7 +181,7 @@ impl Trace {
                 let attributes =
                     vec![("host.name", replica.node.as_ref().map(ToString::to_string).unwrap_or_default())];
                 let error = (!is_healthy)
-                    .then(|| replica.message.clone().unwrap_or_else(|| "it has not become healthy".into()));
+                    .then(|| replica.message.clone().unwrap_or_else(|| "the replica did not become healthy".into()));
                 let span = self.span_of(&id);
                 let name = format!("start {id}");
                 spans.push(FinishedSpan {
@@ -215,7 +215,7 @@ impl Trace {
             if let Err(error) =
                 app.monitoring.outside.post(app, &self.collector, &url, encode_spans(&resource, spans)).await
             {
-                return tracing::warn!(%error, "spans do not reach the collector");
+                return tracing::warn!(%error, "cannot export spans to the collector");
             }
         }
     }

@@ -76,7 +76,7 @@ impl<'a> UserLogin<'a> {
     ) -> Result<Value, OidcError> {
         // The library panics on other lengths.
         if !(43..=128).contains(&verifier.len()) {
-            return Err(OidcError::Request("a PKCE code verifier has 43 to 128 characters"));
+            return Err(OidcError::Request("a PKCE code verifier must have 43 to 128 characters"));
         }
         let verifier = PkceCodeVerifier::new(verifier);
         // This makes a stolen code useless even if the provider ignores PKCE.

@@ -97,7 +97,7 @@ impl PackageReplicator {
             if Instant::now() >= removal {
                 match self.parts(&manifests).await {
                     Ok(parts) => self.collect_garbage(needed.into_iter().chain(parts).collect()).await,
-                    Err(error) => tracing::warn!(%error, "a manifest cannot be read, so no package is removed"),
+                    Err(error) => tracing::warn!(%error, "cannot read a manifest; skipping package garbage collection"),
                 }
                 removal = Instant::now() + Self::GC_INTERVAL;
             }
@@ -159,7 +159,7 @@ impl PackageReplicator {
         let sources = self.others().map(|seat| Source::new(url(seat), self.http.clone()).with_query("stale=true"));
         match self.packages.fetch(hash, sources.collect()).await {
             Ok(true) => {
-                tracing::info!(%hash, "got a package from another server");
+                tracing::info!(%hash, "fetched a package from another server");
                 self.arrived.send_replace(());
                 true
             }
@@ -168,7 +168,7 @@ impl PackageReplicator {
                 false
             }
             Err(error) => {
-                tracing::warn!(%hash, "a package cannot be got from another server: {error}");
+                tracing::warn!(%hash, "cannot fetch a package from another server: {error}");
                 false
             }
         }
@@ -178,9 +178,9 @@ impl PackageReplicator {
         let packages = self.packages.clone();
         match blocking(move || packages.collect_garbage(needed, Self::GRACE)).await {
             Ok(Ok(0)) => {}
-            Ok(Ok(removed)) => tracing::info!(removed, "removed packages that no spec needs any more"),
-            Ok(Err(error)) => tracing::warn!(%error, "packages that no spec needs stay on the disk"),
-            Err(error) => tracing::error!(%error, "packages cannot be removed; this is a mistake in icefield"),
+            Ok(Ok(removed)) => tracing::info!(removed, "removed unreferenced packages"),
+            Ok(Err(error)) => tracing::warn!(%error, "cannot remove unreferenced packages"),
+            Err(error) => tracing::error!(%error, "package garbage collection failed; this is a bug in Icefield"),
         }
     }
 

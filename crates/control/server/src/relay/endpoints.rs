@@ -128,7 +128,7 @@ async fn copy(app: &App, leader: &Member, mut table: EndpointTable) {
                     feed.publish(&table).await;
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "the leader sends no endpoints");
+                    tracing::debug!(%error, "cannot fetch endpoints from the leader");
                     sleep(Duration::from_millis(200)).await;
                 }
             },

@@ -137,10 +137,10 @@ impl BatchContext {
     /// Refuses the agent of a removed node, and one that another has replaced.
     fn admit(&self, seen: &mut Observations, node: &Name, started: Timestamp) -> Result<(), ApiError> {
         let message = if is_removed(&self.state, node, started) {
-            format!("node {node} was removed; start its agent anew to have it join again")
+            format!("node {node} was removed; restart its agent to join again")
         } else if seen.is_replaced(node, started, self.now) {
             format!(
-                "another agent, which came later, runs as node {node}; end one of them, and let its machine join under a name of its own"
+                "a newer agent is running as node {node}; stop one of them, and join its machine under a different name"
             )
         } else {
             return Ok(());

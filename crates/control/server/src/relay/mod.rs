@@ -183,7 +183,7 @@ async fn send(app: &Arc<App>, http: &Http, leader: &Leader, batch: &mut RelayBat
             Leader::Other(member) => {
                 let client = Client::over(http.clone(), [member.api.clone()]);
                 client.call(RelayOperation, [], batch).await.map_err(|error| {
-                    tracing::debug!(%error, "the leader has not taken the messages of agents");
+                    tracing::debug!(%error, "cannot forward agent messages to the leader");
                     ApiError::not_leader()
                 })
             }

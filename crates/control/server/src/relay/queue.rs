@@ -77,7 +77,7 @@ impl MessageQueue {
             && content.messages.front().is_some_and(|(_, oldest)| oldest.since.elapsed() > longest);
         if is_long || content.bytes + bytes > Self::MAX_BYTES || content.counts.get(&node) >= Some(&Self::MAX_PER_NODE) {
             return Err(ApiError::overloaded(format!(
-                "{} messages of agents wait for the leader",
+                "{} agent messages are queued for the leader",
                 content.messages.len()
             )));
         }

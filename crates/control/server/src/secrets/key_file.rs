@@ -32,7 +32,7 @@ impl KeyFile {
         let known = match self.read() {
             Err(error) if error.kind() == io::ErrorKind::InvalidData => {
                 let damaged = self.0.with_added_extension("damaged");
-                tracing::error!("{error}; it is kept as {}, and this server gets a new key", damaged.display());
+                tracing::error!("{error}; moved it to {} and generating a new server key", damaged.display());
                 fs::rename(&self.0, damaged)?;
                 None
             }
@@ -43,7 +43,7 @@ impl KeyFile {
             return self.write(&key).map(|()| key);
         };
         if *Zeroizing::new(fs::read(&self.0)?) != encode(&key).as_bytes() {
-            tracing::warn!("{} was damaged, and is repaired", self.0.display());
+            tracing::warn!("repaired corrupt key file {}", self.0.display());
             self.write(&key)?;
         }
         Ok(key)
@@ -62,7 +62,7 @@ impl KeyFile {
         // The damage may have hit the line break between the copies.
         let (first, second) = bytes.split_at(bytes.len() / 2);
         let key = bytes.split(|byte| *byte == b'\n').chain([first, second]).find_map(decode);
-        let damaged = || io::Error::new(io::ErrorKind::InvalidData, format!("{} holds no key", self.0.display()));
+        let damaged = || io::Error::new(io::ErrorKind::InvalidData, format!("{} contains no valid key", self.0.display()));
         key.map(Some).ok_or_else(damaged)
     }
 

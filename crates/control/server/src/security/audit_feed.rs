@@ -66,7 +66,7 @@ impl AuditFeed {
             match self.step(position).await {
                 Ok(Some(end)) => {
                     if backoff > Self::BACKOFF.0 {
-                        tracing::info!(sink = %self.sink, "sending the audit log works again");
+                        tracing::info!(sink = %self.sink, "audit log export has recovered");
                     }
                     position = end;
                     backoff = Self::BACKOFF.0;
@@ -78,7 +78,7 @@ impl AuditFeed {
                 }
                 Err(reason) => {
                     if backoff == Self::BACKOFF.0 {
-                        tracing::warn!(sink = %self.sink, %reason, "the audit log cannot be sent; trying again");
+                        tracing::warn!(sink = %self.sink, %reason, "cannot export the audit log; retrying");
                     }
                     tokio::time::sleep(backoff).await;
                     backoff = (backoff * 2).min(Self::BACKOFF.1);
@@ -98,7 +98,7 @@ impl AuditFeed {
         let written = tokio::task::spawn_blocking(move || write_private(&position_file, &text)).await;
         // If the mark is lost, the entries are sent once more.
         if let Err(error) = written.map_err(std::io::Error::other).flatten() {
-            tracing::warn!(%error, "{} cannot be written", self.position_file.display());
+            tracing::warn!(%error, "cannot write {}", self.position_file.display());
         }
         Ok(Some(end))
     }

@@ -33,8 +33,8 @@ pub(crate) async fn write_audit(group: Arc<Group>, path: PathBuf, progress: watc
                     written = last;
                     progress.send_replace(last);
                 }
-                Ok(Err(error)) => tracing::warn!(%error, "{} is not up to date; it is tried again", path.display()),
-                Err(error) => tracing::error!(%error, "the audit log cannot be written; this is a mistake in icefield"),
+                Ok(Err(error)) => tracing::warn!(%error, "cannot append to {}; retrying", path.display()),
+                Err(error) => tracing::error!(%error, "cannot write the audit log; this is a bug in Icefield"),
             }
         }
         tokio::time::sleep(MIN_INTERVAL).await;

@@ -137,7 +137,7 @@ pub(crate) async fn commit_identity(
         let command = match command {
             Ok(command) => command,
             Err(error) => {
-                tracing::warn!(%error, "the cluster key cannot be used, and without it there is no authority");
+                tracing::warn!(%error, "cannot bootstrap the CA: the cluster key is unusable");
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
@@ -146,19 +146,19 @@ pub(crate) async fn commit_identity(
         match group.propose(command).await {
             Ok(Applied::Rejected(reason)) if is_last && !group.state().await.trust.is_empty() => {
                 // An earlier run has stored it before it crashed.
-                tracing::debug!(%reason, "the cluster has its authority already");
+                tracing::debug!(%reason, "the cluster already has a CA");
                 break;
             }
-            Ok(Applied::Rejected(reason)) => tracing::debug!(%reason, "the cluster has no authority yet"),
+            Ok(Applied::Rejected(reason)) => tracing::debug!(%reason, "cannot commit the cluster's CA yet"),
             Ok(_) if is_last => break,
             Ok(_) => continue,
-            Err(error) => tracing::debug!(%error, "the cluster has no authority yet"),
+            Err(error) => tracing::debug!(%error, "cannot commit the cluster's CA yet"),
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
     if let Err(error) = fs::remove_file(Bootstrap::path(&data))
         && error.kind() != io::ErrorKind::NotFound
     {
-        tracing::warn!(%error, "{} holds the authority's key and is not needed any more; remove it", Bootstrap::path(&data).display());
+        tracing::warn!(%error, "{} contains the CA private key and is no longer needed; remove it", Bootstrap::path(&data).display());
     }
 }

@@ -51,7 +51,7 @@ pub enum SecurityError {
     #[error(transparent)]
     Pki(#[from] PkiError),
     /// A file cannot be read or written.
-    #[error("{path} cannot be used: {source}")]
+    #[error("cannot access {path}: {source}")]
     Io {
         /// The file.
         path: PathBuf,
@@ -60,27 +60,27 @@ pub enum SecurityError {
         source: io::Error,
     },
     /// The server's name is not valid in a certificate.
-    #[error("{0:?} cannot be a server's name; take lower-case letters, digits and dashes")]
+    #[error("invalid server name {0:?}: use lower-case letters, digits and dashes")]
     Name(String),
     /// The join token is malformed.
-    #[error("{0}; `icefield auth join-token create --as-server` makes one")]
+    #[error("{0}; create one with `icefield auth join-token create --as-server`")]
     Token(#[from] InvalidToken),
     /// A server is to join without a join token.
     #[error(
-        "a server joins with a token, and none was given; create one with `icefield auth join-token create --as-server` on the cluster, \
-         and pass it with --token"
+        "a join token is required; create one with `icefield auth join-token create --as-server` on the cluster, and pass it with \
+         --token"
     )]
     NoToken,
     /// The server has no identity and no way to get one.
     #[error(
-        "there is no identity in {0}, and no certificate authority to issue one: the directory is that of a cluster without \
-         certificates, or its server was never started"
+        "no identity found in {0}, and no CA to issue one: the directory belongs to a cluster without TLS, or its server was never \
+         started"
     )]
     NoIdentity(PathBuf),
     /// The server's identity is gone, and the other servers accept no other.
     #[error(
-        "there is no identity in {data}, and the other servers admit only the key that was in it; remove this server \
-         (`icefield cluster member remove {name}`), move the directory away, and join it again"
+        "no identity found in {data}, and the other servers have pinned the lost key; remove this server (`icefield cluster member \
+         remove {name}`), move the directory aside, and join it again"
     )]
     LostIdentity {
         /// The directory.
@@ -90,8 +90,8 @@ pub enum SecurityError {
     },
     /// The sealed private key of the certificate authority cannot be opened.
     #[error(
-        "{data} has the certificate authority's private key sealed, and it cannot be opened ({source}); if other servers run, \
-         remove this one (`icefield cluster member remove`), move the directory away, and join it again"
+        "cannot decrypt the CA private key in {data} ({source}); if other servers are running, remove this one (`icefield cluster \
+         member remove`), move the directory aside, and join it again"
     )]
     Sealed {
         /// The directory.
@@ -101,13 +101,13 @@ pub enum SecurityError {
         source: VaultError,
     },
     /// Several servers were told to form a new cluster together.
-    #[error("a cluster is formed by one server (--new-cluster), and the others join it")]
+    #[error("bootstrap the cluster on one server (--new-cluster), then join the others to it")]
     MultipleInitialMembers,
     /// The cluster has refused the server.
     #[error(transparent)]
     Join(#[from] JoinError),
     /// The certificate in the directory names another machine.
-    #[error("{path} belongs to {found}, and this is server {name}; correct --name or --data")]
+    #[error("{path} belongs to {found}, but this is server {name}; check --name and --data")]
     Other {
         /// The directory.
         path: PathBuf,

@@ -21,7 +21,7 @@ pub(crate) async fn pin_key(group: Arc<Group>, identity: Identity, client: Clien
         };
         if lacks_key {
             if let Err(error) = client.trust().await {
-                tracing::debug!(%error, "the leader does not know this server's key yet");
+                tracing::debug!(%error, "the leader has not pinned this server's key yet");
             }
             tokio::time::sleep(RETRY_DELAY).await;
         } else if has_ca || changes.changed().await.is_err() {

@@ -50,10 +50,10 @@ pub struct AuditLog {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AuditBreak {
     /// An entry was changed after it was written.
-    #[error("entry {0} was changed: its hash is not that of its content")]
+    #[error("entry {0} was changed: its hash does not match its content")]
     Changed(u64),
     /// An entry does not follow the one before it.
-    #[error("entry {number} does not follow entry {before}: what was between them or before was changed or is missing")]
+    #[error("hash chain broken: entry {number} does not follow entry {before}; earlier entries were changed or are missing")]
     Unlinked {
         /// The number of the entry before.
         before: u64,

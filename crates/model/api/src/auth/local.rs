@@ -17,25 +17,25 @@ pub fn admit_local(token: &LocalToken, headers: &HeaderMap) -> Result<(), ErrorB
     let forbidden = |message: &str| Err(ErrorBody::new(ErrorCode::Forbidden, message));
     let mut hosts = headers.get_all(HOST).iter().map(HeaderValue::to_str);
     let (Some(Ok(host)), None) = (hosts.next(), hosts.next()) else {
-        return forbidden("the request must name its host once, like `Host: 127.0.0.1:9000`");
+        return forbidden("the request must have exactly one Host header, like `Host: 127.0.0.1:9000`");
     };
     let (name, port) = host.split_once(':').unwrap_or((host, "80"));
     if !is_loopback(name) || port.parse::<u16>().is_err() {
-        return forbidden("this cluster is for this machine alone; ask it by 127.0.0.1 or localhost");
+        return forbidden("this cluster accepts only local requests; connect to 127.0.0.1 or localhost");
     }
     let own = |origin: &HeaderValue| origin.as_bytes().eq_ignore_ascii_case(format!("http://{host}").as_bytes());
     if !headers.get_all(ORIGIN).iter().all(own) {
-        return forbidden("pages of other web sites may not ask this cluster");
+        return forbidden("cross-origin requests are not allowed");
     }
     let shown = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
     let problem = match shown.map(str::parse::<LocalToken>) {
         Some(Ok(shown)) if shown == *token => return Ok(()),
-        Some(_) => "the token of this request is not the cluster's",
+        Some(_) => "the request has an invalid token",
         None => "the request has no token",
     };
     let message = format!(
-        "this cluster obeys only the user who started it, and {problem}; that user finds it in the file `token` of the \
-         cluster's data directory"
+        "{problem}; this cluster is restricted to the user who started it, whose token is in the file `token` of the cluster's \
+         data directory"
     );
     Err(ErrorBody::new(ErrorCode::Unauthenticated, message))
 }

@@ -51,7 +51,7 @@ impl<'de> Deserialize<'de> for SecretValue {
         let text = Cow::<'de, str>::deserialize(deserializer)?;
         // The library's error would say which byte is wrong, and so reveal something of the value.
         let bytes =
-            BASE64.decode(text.as_bytes()).map_err(|_| serde::de::Error::custom("the value is not in base64"))?;
+            BASE64.decode(text.as_bytes()).map_err(|_| serde::de::Error::custom("the value is not valid base64"))?;
         Ok(bytes.into())
     }
 }

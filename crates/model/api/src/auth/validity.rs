@@ -78,7 +78,7 @@ impl schemars::JsonSchema for Validity {
 
     fn json_schema(generator: &mut schemars::SchemaGenerator) -> schemars::Schema {
         schemars::json_schema!({
-            "description": "The validity of a token: a time, or `forever`.",
+            "description": "The TTL of a token: a duration, or `forever`.",
             "anyOf": [generator.subschema_for::<Millis>(), { "const": Self::FOREVER }],
         })
     }

@@ -20,7 +20,7 @@ pub struct AgentUrl {
 
 /// The error for a text that is not an [`AgentUrl`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not the URL of an agent, which is like https://10.0.0.11:34567")]
+#[error("invalid agent URL {text:?}: expected a URL like https://10.0.0.11:34567")]
 pub struct InvalidAgentUrl {
     text: String,
 }

@@ -13,7 +13,7 @@ pub struct Driver(String);
 
 /// The error for a text that is not a [`Driver`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a driver is a name, like exec, or a user, like user:postgres")]
+#[error("invalid driver: expected a name like exec, or a user like user:postgres")]
 pub struct InvalidDriver;
 
 impl Driver {
@@ -61,7 +61,8 @@ impl schemars::JsonSchema for Driver {
     fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
         schemars::json_schema!({
             "type": "string",
-            "description": "A kind of program that an agent can run (exec), or a user, group or capability that services may have on its node (user:postgres, group-docker, capability-net-admin; user:*, groups and capabilities for all).",
+            "description": "A workload driver that an agent supports (exec), or a user, group or capability that services may use on its node \
+             (user:postgres, group-docker, capability-net-admin; user:*, groups and capabilities allow all).",
         })
     }
 }

@@ -70,15 +70,15 @@ impl fmt::Display for RiskLevel {
 impl fmt::Display for Risk {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let signal = match self.signal {
-            FailureSignal::MemoryErrors => "errors of its memory",
-            FailureSignal::DiskErrors => "errors of a disk",
+            FailureSignal::MemoryErrors => "memory errors",
+            FailureSignal::DiskErrors => "disk errors",
             FailureSignal::LateHeartbeats => "late heartbeats",
             FailureSignal::Restarts => "restarts",
-            FailureSignal::BadClock => "a wrong clock",
-            FailureSignal::Lost => "it was lost lately",
-            FailureSignal::LossInRack => "losses in its rack",
-            FailureSignal::LossInZone => "losses in its zone",
+            FailureSignal::BadClock => "clock skew",
+            FailureSignal::Lost => "recently lost",
+            FailureSignal::LossInRack => "nodes lost in its rack",
+            FailureSignal::LossInZone => "nodes lost in its zone",
         };
-        write!(f, "{} risk of failing: {signal}", self.level)
+        write!(f, "{} risk of failure: {signal}", self.level)
     }
 }

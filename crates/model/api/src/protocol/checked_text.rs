@@ -61,24 +61,25 @@ macro_rules! checked_text {
 
 checked_text! {
     /// The SHA-1 hash of a commit.
-    CommitId, is_commit, "a commit is named by 40 hexadecimal digits"
+    CommitId, is_commit, "a commit ID must be 40 hexadecimal digits"
 }
 
 checked_text! {
     /// The name of a branch, without `refs/heads/`.
     BranchName, is_branch,
-    "the name of a branch has at most 100 letters, digits, '.', '_', '-' and '/', and each part begins with a letter or digit"
+    "a branch name must have at most 100 letters, digits, '.', '_', '-' and '/', and each component must begin with a letter or digit"
 }
 
 checked_text! {
     /// A public key as OpenSSH writes it, without its comment: `ssh-ed25519 AAAA…`.
-    SshKey, is_key, "a public key is its type, a space, and base 64, like `ssh-ed25519 AAAA…`"
+    SshKey, is_key, "an SSH public key must be a key type, a space and base64 data, like `ssh-ed25519 AAAA…`"
 }
 
 checked_text! {
     /// The URL of a repository elsewhere.
     GitUrl, is_url,
-    "the URL of a repository begins with https://, http://, git:// or ssh://, or is like git@HOST:PATH, and has no password in it"
+    "a repository URL must begin with https://, http://, git:// or ssh://, or have the form git@HOST:PATH, and must contain no \
+     password"
 }
 
 impl CommitId {

@@ -114,7 +114,7 @@ impl schemars::JsonSchema for Line {
     fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
         schemars::json_schema!({
             "type": "string",
-            "description": "One line of plain text; it is cut at 1,000 bytes.",
+            "description": "One line of plain text, truncated at 1,000 bytes.",
         })
     }
 }

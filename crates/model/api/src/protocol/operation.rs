@@ -61,8 +61,8 @@ pub struct Text;
 /// The query parameter of operations that any server can answer from its own state.
 pub(crate) const STALE: (&str, &str) = (
     "stale",
-    "`true` to let any server answer from its own state, which may be out of date; the header \
-     `icefield-stale` then says how old it is. Without this parameter, the answer includes all acknowledged changes.",
+    "`true` to allow a stale read from any server's local state; the `icefield-stale` header then reports its age. By default, \
+     reads are linearizable and include all acknowledged writes.",
 );
 
 /// Declares an operation that reads something.

@@ -22,7 +22,7 @@ impl Stale {
     /// Returns the header's value.
     pub fn header(&self) -> String {
         match self.last_leader_contact {
-            Some(heard) => format!("version={}; leader-heard={}", self.version, heard.millis()),
+            Some(heard) => format!("version={}; last-contact={}", self.version, heard.millis()),
             None => format!("version={}", self.version),
         }
     }

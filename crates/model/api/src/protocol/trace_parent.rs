@@ -27,7 +27,7 @@ impl fmt::Display for TraceParent {
 
 /// A text that is no [`TraceParent`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("this is no traceparent")]
+#[error("invalid traceparent")]
 pub struct InvalidTraceParent;
 
 impl FromStr for TraceParent {

@@ -36,8 +36,8 @@ impl fmt::Display for ScaleReason {
         match self {
             Self::Load { signal, percent } => write!(f, "the load is at {percent}% of the target for {signal}"),
             Self::Rising { lead } => write!(f, "the load is rising, and will need them within {lead}"),
-            Self::Expected { lead } => write!(f, "earlier days say that the load will need them within {lead}"),
-            Self::NoCapacity => f.write_str("no node or quota has room for more"),
+            Self::Expected { lead } => write!(f, "the forecast expects the load to need them within {lead}"),
+            Self::NoCapacity => f.write_str("not enough node capacity or quota for more"),
         }
     }
 }
@@ -59,10 +59,10 @@ pub enum ScalingBlocker {
 impl fmt::Display for ScalingBlocker {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Unmeasured => "there are no measurements for its target, so no replica is taken away",
+            Self::Unmeasured => "no metrics for its target, so scale-down is suspended",
             Self::AtMax => "its load needs more replicas than its max",
-            Self::NoCapacity => "its load needs more replicas than there is room for",
-            Self::Pinned => "`icefield service scale` has set its number, which stays until `--reset`",
+            Self::NoCapacity => "its load needs more replicas than there is capacity for",
+            Self::Pinned => "its replica count is pinned by `icefield service scale` until `--reset`",
         })
     }
 }

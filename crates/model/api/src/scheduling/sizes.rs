@@ -58,10 +58,10 @@ impl fmt::Display for SizeReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Use(Size { cpu, memory }) => {
-                write!(f, "that fits the peaks of its use, with a margin (mean cpu {cpu}, memory up to {memory})")
+                write!(f, "sized for peak usage plus a margin (mean cpu {cpu}, peak memory {memory})")
             }
             Self::NearLimit(used) => write!(f, "a replica uses {used}, which is near its limit"),
-            Self::Killed(limit) => write!(f, "a replica was killed for want of memory at {limit}"),
+            Self::Killed(limit) => write!(f, "a replica was OOM-killed at {limit}"),
         }
     }
 }

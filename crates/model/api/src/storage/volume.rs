@@ -195,7 +195,7 @@ pub struct VolumeDetach {
 
 /// The error for a text that is not a [`VolumeOwner`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("volumes belong to a replica like db/0, or to a job like migrate")]
+#[error("invalid volume owner: expected a replica like db/0, or a job like migrate")]
 pub struct InvalidVolumeOwner;
 
 impl VolumeOwner {

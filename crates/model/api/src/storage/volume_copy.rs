@@ -44,15 +44,15 @@ pub struct CopyProgress {
 #[serde(rename_all = "kebab-case")]
 pub enum CopyFailure {
     /// The other node sent nothing for a long time, or the copy broke off again and again.
-    #[error("they could not be fetched from there; the log of its agent says why")]
+    #[error("cannot fetch the data from the source node; see the target's agent log")]
     Unreachable,
     /// The disk had too little space.
-    #[error("its disk has too little space")]
+    #[error("not enough disk space on the target node")]
     DiskFull,
     /// The disk has another copy of the volume, which only an operator may delete.
-    #[error("it has an older copy; `icefield volume remove` deletes that")]
+    #[error("the target node has an older copy; delete it with `icefield volume remove`")]
     Exists,
     /// A file could not be written.
-    #[error("a file could not be written there; the log of its agent names it")]
+    #[error("cannot write a file on the target node; see its agent log")]
     Unwritable,
 }

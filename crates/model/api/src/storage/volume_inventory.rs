@@ -91,7 +91,7 @@ pub enum VolumeFault {
     #[error("its directory is missing")]
     Missing,
     /// The data directory exists, but its metadata cannot be read.
-    #[error("its volume.json is missing or damaged")]
+    #[error("its volume.json is missing or corrupt")]
     Damaged,
     /// The file system with the data is not mounted.
     #[error("its file system is not mounted")]

@@ -151,7 +151,7 @@ fn authorize(app: &App, state: &Agreed, operation: &Operation, parts: &Parts) ->
 /// certificate claims.
 fn who(caller: &Caller, presented: &Credentials) -> String {
     match (caller, presented) {
-        (Caller::Anonymous(_), Credentials::Certificate { identity, .. }) => format!("nobody (claims to be {identity})"),
+        (Caller::Anonymous(_), Credentials::Certificate { identity, .. }) => format!("anonymous (claims to be {identity})"),
         _ => caller.to_string(),
     }
 }
@@ -167,13 +167,13 @@ pub(crate) fn audit_denial(app: &Arc<App>, rejection: &AuditedDenial, author: Au
     let Some(held_back) = throttle.admit(&budget, &author.operation, author.at) else { return };
     let more = match held_back {
         0 => String::new(),
-        more => format!(" ({more} refusals like this one were not written down before it)"),
+        more => format!(" ({more} similar denials suppressed)"),
     };
-    let facts = author.facts(None, format!("refused: {message}{more}"));
+    let facts = author.facts(None, format!("denied: {message}{more}"));
     let app = Arc::clone(app);
     tokio::spawn(async move {
         if let Err(error) = app.audit(facts).await {
-            tracing::debug!(?error, "a refusal was not written down");
+            tracing::debug!(?error, "cannot record a denied request in the audit log");
         }
     });
 }

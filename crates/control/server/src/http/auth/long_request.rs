@@ -89,7 +89,7 @@ impl LongRequest {
             let (mut chunks, mut lost) = state?;
             tokio::select! {
                 chunk = chunks.next() => Some((chunk?.map_err(io::Error::other), Some((chunks, lost)))),
-                _ = &mut lost => Some((Err(io::Error::other("whoever asked may not read this any more")), None)),
+                _ = &mut lost => Some((Err(io::Error::other("the caller is no longer authorized to read this")), None)),
             }
         });
         Body::from_stream(chunks)

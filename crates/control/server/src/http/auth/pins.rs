@@ -21,7 +21,7 @@ pub(crate) fn record_key(app: &Arc<App>, state: &State, sender: &Sender) {
     let app = Arc::clone(app);
     tokio::spawn(async move {
         if let Err(error) = app.group.propose(command).await {
-            tracing::debug!(%error, "a machine's key is not recorded yet; it is when the machine is heard of again");
+            tracing::debug!(%error, "cannot pin a machine's key; retrying on its next request");
         }
     });
 }

@@ -29,6 +29,6 @@ impl<S: Send + Sync> FromRequestParts<S> for Sender {
 
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, ApiError> {
         let sender = parts.extensions.get().cloned();
-        sender.ok_or_else(|| ApiError::invalid("it is not known who asks"))
+        sender.ok_or_else(|| ApiError::invalid("the request has no caller identity"))
     }
 }

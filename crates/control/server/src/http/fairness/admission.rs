@@ -87,7 +87,7 @@ impl Admission {
     fn check_response_memory(&self, requester: &Requester) -> Result<(), ApiError> {
         if let Err(NoShare::OwnLimit(bytes)) = self.responses.check(requester, 0) {
             let message =
-                format!("{} MiB of answers to you wait to be read; read them, or end their requests", bytes >> 20);
+                format!("you have {} MiB of unread responses; read them, or cancel the requests", bytes >> 20);
             return Err(ApiError::overloaded(message));
         }
         Ok(())
@@ -135,9 +135,9 @@ impl BodyMemory<'_> {
         let more = bytes.saturating_sub(self.held.as_ref().map_or(0, Share::amount));
         let more = self.bodies.take(&self.requester, more).map_err(|why| {
             ApiError::overloaded(match why {
-                NoShare::Full => format!("bodies of {} MiB are held", self.bodies.total() >> 20),
+                NoShare::Full => format!("{} MiB of request bodies are buffered", self.bodies.total() >> 20),
                 NoShare::OwnLimit(own) => {
-                    format!("{} KiB of the {:?} bodies that are held are yours", own >> 10, self.budget)
+                    format!("you have {} KiB of request bodies buffered in the {:?} budget", own >> 10, self.budget)
                 }
             })
         })?;
@@ -152,8 +152,8 @@ impl BodyMemory<'_> {
 fn too_many(kind: RequestKind, why: NoShare) -> ApiError {
     let RequestLimit { total, noun, .. } = request_limit(kind);
     ApiError::overloaded(match why {
-        NoShare::Full => format!("{total} {noun} are under way"),
-        NoShare::OwnLimit(own) => format!("{own} of the {noun} under way are yours"),
+        NoShare::Full => format!("{total} {noun} are in flight"),
+        NoShare::OwnLimit(own) => format!("you have {own} {noun} in flight"),
     })
 }
 

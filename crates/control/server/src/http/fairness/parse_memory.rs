@@ -48,7 +48,7 @@ impl ParseMemory {
         let size = bytes.div_ceil(1 << 10);
         if size > MAX_KIB as u64 {
             let message = format!(
-                "the body holds so many values that it would take {} MiB of memory; at most {} MiB may be taken",
+                "the request body has too many values: parsing it would take {} MiB of memory, and the limit is {} MiB",
                 size >> 10,
                 MAX_KIB >> 10
             );
@@ -56,7 +56,7 @@ impl ParseMemory {
         }
         let room = if kind == RequestKind::Heartbeat { &self.reports } else { &self.others };
         let permits = u32::try_from(size).unwrap_or(u32::MAX);
-        let message = "this server is dealing with other large requests; try again in a moment";
+        let message = "this server is busy with other large requests; try again in a moment";
         let permit = Arc::clone(room).try_acquire_many_owned(permits);
         permit.map(Some).map_err(|_| ApiError::new(ErrorCode::Overloaded, message))
     }

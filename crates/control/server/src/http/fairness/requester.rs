@@ -54,7 +54,7 @@ impl Requester {
         };
         kept.map_err(|full| {
             let seconds = PROOF.as_secs();
-            ApiError::overloaded(format!("{} connections are open; this one ends within {seconds} seconds", full.slots))
+            ApiError::overloaded(format!("{} connections are open; this one closes within {seconds} seconds", full.slots))
         })
     }
 }

@@ -28,7 +28,7 @@ async fn declared(app: &App, sender: &Sender, written: &str) -> Result<(ServiceN
     let name = readable(&state, written, sender)?;
     let service = state.spec.as_ref().and_then(|spec| spec.services.get(&name)).ok_or_else(|| absent(&name))?;
     if service.daemon {
-        let message = format!("{name} is a daemon, which has one replica on every node that fits");
+        let message = format!("{name} is a daemon, which runs one replica on every eligible node");
         return Err(ApiError::new(ErrorCode::Conflict, message));
     }
     Ok((name, service.clone()))

@@ -47,5 +47,5 @@ pub(crate) async fn control(
 }
 
 fn not_found(base: &Name) -> ApiError {
-    ApiError::not_found(format!("there is no base {base} whose nodes are to run a system"))
+    ApiError::not_found(format!("base {base} not found, or it has no NixOS system to roll out"))
 }

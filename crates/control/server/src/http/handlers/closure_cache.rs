@@ -36,7 +36,7 @@ pub(crate) async fn publish(
     let tenants = sender.caller.namespaces();
     // Anybody could claim the input-addressed path of glibc. A git endpoint passes on only what is named by its contents.
     if !tenants.is_empty() && !is_server(&app, &state, &sender.presented) {
-        let message = "a token for some namespaces cannot add to the cluster's Nix cache; deploy by `git push`";
+        let message = "a namespace-scoped token cannot upload to the cluster's Nix cache; deploy with `git push`";
         return Err(ApiError::new(ErrorCode::Forbidden, message));
     }
     let manifest: ClosureManifest = body.parse().await?;
@@ -52,7 +52,7 @@ pub(crate) async fn publish(
         let packages = app.packages.packages().clone();
         let package = blocking(move || packages.pack_manifest(&manifest)).await?.map_err(unreadable)?;
         if !app.packages.is_stored(package.hash()).await {
-            return Err(ApiError::new(ErrorCode::Conflict, "the manifest has not reached most servers; try again"));
+            return Err(ApiError::new(ErrorCode::Conflict, "the manifest has not been replicated to a quorum of servers; try again"));
         }
         let manifest = StoreDir::packages().join(&package).parse().expect("a package has a valid path");
         let closure = CachedClosure { manifest, tenants, published: app.clock.now() };
@@ -95,7 +95,8 @@ async fn check_quota(
     let quota = quota_of(state, tenants);
     if size > quota || own.len() >= MAX_CLOSURES {
         let message = format!(
-            "your team would have {} Nix closures with {size}; the limits are {MAX_CLOSURES}, and the {quota} of namespace(packages = …)",
+            "quota exceeded: your team would have {} Nix closures totalling {size}; the limits are {MAX_CLOSURES} closures and \
+             {quota}, set by namespace(packages = …)",
             own.len() + 1
         );
         return Err(ApiError::new(ErrorCode::TooLarge, message));
@@ -108,7 +109,7 @@ pub(crate) async fn manifest(
     State(app): State<Arc<App>>,
     Path(name): Path<String>,
 ) -> Result<Json<ClosureManifest>, ApiError> {
-    let absent = || ApiError::not_found(format!("the cluster's cache has no closure {name:?}"));
+    let absent = || ApiError::not_found(format!("closure {name:?} not found in the cluster's cache"));
     let state = app.group.state().await;
     let root = state.closures.keys().find(|root| root.base_name() == name).ok_or_else(absent)?;
     find(&app, &state, root).await?.map(Json).ok_or_else(absent)
@@ -130,7 +131,7 @@ pub(crate) fn check_possessed(state: &Agreed, sender: &Sender, spec: &Spec) -> R
     };
     for (user, unit) in spec.units().filter(|(user, _)| scope.has(user)) {
         if let Some(root) = unit.run.paths().find(is_foreign) {
-            let message = format!("{user} needs {}, which your team has not built; deploy by `git push`", root.short());
+            let message = format!("{user} needs {}, which your team has not built; deploy with `git push`", root.short());
             return Err(ApiError::new(ErrorCode::Forbidden, message));
         }
     }

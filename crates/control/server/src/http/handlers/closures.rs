@@ -33,7 +33,7 @@ pub(crate) async fn peers(
     let node = name(&node)?;
     let PeersQuery { hash } = watch::query(&uri)?;
     if hash.len() != HASH || !hash.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit()) {
-        let message = format!("{hash:?} is not a store path's hash; write the first {HASH} characters of its name");
+        let message = format!("invalid store path hash {hash:?}: use the first {HASH} characters of the path's name");
         return Err(ApiError::invalid(message));
     }
     let now = app.clock.now();

@@ -31,7 +31,7 @@ pub(crate) async fn of_service(
     let watch: Watch = query(&uri)?;
     let read = Read::new(&app, watch.stale).await?;
     let service = named(&read.state, &service, &sender.author.namespaces)?;
-    let absent = || ApiError::not_found(format!("there is no service {service}"));
+    let absent = || ApiError::not_found(format!("service {service} not found"));
     if !read.state.services.contains_key(&service) {
         return Err(absent());
     }
@@ -48,7 +48,7 @@ pub(crate) async fn of_service(
     match app.look(Arc::clone(&read.state), look).await? {
         Some(endpoints) => Ok(read.respond(ServiceEndpoints { index: index.unwrap_or(0), endpoints })),
         None if read.stale.is_some() => {
-            let message = "only the leading server knows which replicas are healthy; ask without stale=true";
+            let message = "only the leader knows which replicas are healthy; retry without stale=true";
             Err(ApiError::new(ErrorCode::Conflict, message))
         }
         None => Err(ApiError::not_leader()),

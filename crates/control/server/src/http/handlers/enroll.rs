@@ -31,7 +31,7 @@ pub(crate) async fn enroll(
     let state = app.state().await?;
     let record = state.trust.joining(&token, hash, now).map_err(Rejection::from)?;
     if facts.as_ref().and_then(|facts| facts.zone.as_deref()).is_some_and(|zone| !MachineFacts::is_zone(zone)) {
-        return Err(ApiError::invalid("the machine's zone cannot be the value of a label"));
+        return Err(ApiError::invalid("the machine's zone is not a valid label value"));
     }
     if !record.has_served(hash) {
         let (identity, _reserved) = match (identity, &record.pool) {
@@ -42,7 +42,7 @@ pub(crate) async fn enroll(
                 (Identity::Node(reserved.name().clone()), Some(reserved))
             }
             (None, None) => {
-                return Err(ApiError::invalid("this join token is for no pool, so the machine needs a name"));
+                return Err(ApiError::invalid("a machine name is required, because this join token is not for a pool"));
             }
         };
         record.allows(&identity).map_err(Rejection::from)?;
@@ -105,7 +105,7 @@ pub(crate) async fn renew(
 ) -> Result<Json<RenewResponse>, ApiError> {
     let RenewRequest { bundle: has, request } = body.parse().await?;
     let Credentials::Certificate { identity, authority, starts: shown, key } = sender.presented else {
-        return Err(ApiError::invalid("only who has a certificate can have it renewed"));
+        return Err(ApiError::invalid("renewal requires a client certificate"));
     };
     let now = app.clock.now();
     let state = app.state().await?;
@@ -114,7 +114,7 @@ pub(crate) async fn renew(
     let renewal = chain.as_ref().map(|chain| Renewal { shown, next: chain.starts(), key: chain.key() });
     if renewal.is_some() || !state.trust.knows(&identity, authority, has) {
         if !app.renewal_limits.lock().take(&identity, now) {
-            return Err(ApiError::new(ErrorCode::Overloaded, format!("{identity} tells of its certificate too often")));
+            return Err(ApiError::new(ErrorCode::Overloaded, format!("{identity} exceeded the rate limit for certificate renewals")));
         }
         // Renewals of servers are written into the audit log. There are few of them, and a false server could do the
         // most harm. The renewals of thousands of nodes would push everything else out of the log.
@@ -155,16 +155,15 @@ pub(crate) fn invalid_csr(error: PkiError) -> ApiError {
 pub(crate) fn no_signer(error: VaultError) -> ApiError {
     match error {
         VaultError::Closed => {
-            let message = "this server cannot open the certificate authority's private key yet; try again in a moment";
+            let message = "this server cannot decrypt the CA private key yet; try again in a moment";
             ApiError::new(ErrorCode::Unavailable, message)
         }
         VaultError::Lost => {
-            let message = "no server can open the certificate authority's private key any more; `icefield auth ca rotate` makes a new \
-                           authority";
+            let message = "no server can decrypt the CA private key any more; create a new CA with `icefield auth ca rotate`";
             ApiError::new(ErrorCode::Conflict, message)
         }
         VaultError::Damaged | VaultError::NoRandomness => {
-            ApiError::new(ErrorCode::Internal, format!("the certificate authority's private key: {error}"))
+            ApiError::new(ErrorCode::Internal, format!("cannot load the CA private key: {error}"))
         }
     }
 }

@@ -36,7 +36,7 @@ pub(crate) async fn identify(
         }
         GitCredential::Token(token) => token.text().and_then(|token| state.trust.user(&token.parse().ok()?, now).ok()),
     };
-    let (name, user) = found.ok_or_else(|| ApiError::not_found("no user with a valid token has this key or token"))?;
+    let (name, user) = found.ok_or_else(|| ApiError::not_found("this SSH key or token does not belong to a user with a valid token"))?;
     Ok(Json(GitUser { name: name.clone(), role: user.role, namespaces: user.namespaces.clone() }))
 }
 
@@ -51,7 +51,7 @@ pub(crate) async fn host_key(State(app): State<Arc<App>>) -> Result<Json<HostKey
     }
     let mut bytes = vec![0; 32];
     let random = std::fs::File::open("/dev/urandom").and_then(|mut source| source.read_exact(&mut bytes));
-    random.map_err(|error| ApiError::new(ErrorCode::Internal, format!("there are no random numbers: {error}")))?;
+    random.map_err(|error| ApiError::new(ErrorCode::Internal, format!("cannot generate random bytes: {error}")))?;
     let seed = SecretValue::from(bytes);
     let sealed = key.seal(&id.to_string(), &seed).map_err(failure)?;
     let step = SecretStep::Set { id, sealed, by: "a git endpoint".into() };
@@ -86,7 +86,7 @@ pub(crate) async fn change(
 ) -> Result<Json<Repository>, ApiError> {
     // Endpoints trust the packs of a repository, because one of them has checked each.
     if sender.presented == Credentials::Nothing {
-        return Err(ApiError::new(ErrorCode::Forbidden, "a repository is changed by `git push` alone"));
+        return Err(ApiError::new(ErrorCode::Forbidden, "a repository can only be changed with `git push`"));
     }
     let name = own_repository(&name, &sender)?;
     app.group.state().await.check_team(Some(&name.team), &sender.author).map_err(Rejection::from)?;
@@ -139,8 +139,8 @@ pub(crate) async fn set_gitops_source(
     request.source.as_ref().map_or(Ok(()), check_source)?;
     let user = match &sender.caller {
         Caller::User { name, .. } if request.source.is_some() && name.as_str().starts_with(SSO_USER_PREFIX) => {
-            let message = "a followed branch is deployed with your rights, which expire with this session; use a token from \
-                           `icefield auth token create`";
+            let message = "a GitOps source syncs with your permissions, which expire with this session; use a token from `icefield auth token \
+             create`";
             return Err(ApiError::new(ErrorCode::Forbidden, message));
         }
         Caller::User { name, .. } => Some(name.clone()),
@@ -154,16 +154,16 @@ fn check_source(source: &GitopsSource) -> Result<(), ApiError> {
     check_variables(&source.variables)?;
     if source.every < GitopsSource::MIN_INTERVAL {
         return Err(ApiError::invalid(format!(
-            "a branch is fetched at most every {}; a webhook is faster",
+            "the sync interval must be at least {}; use a webhook for faster syncs",
             GitopsSource::MIN_INTERVAL
         )));
     }
     if source.review.as_ref() == Some(&source.branch) {
-        return Err(ApiError::invalid("the branch for review must be another one than the followed one"));
+        return Err(ApiError::invalid("the review branch must differ from the source branch"));
     }
     let is_part = |part: &str| !matches!(part, "" | "." | "..") && !part.contains(char::is_control);
     if !source.directory.is_empty() && !source.directory.split('/').all(is_part) {
-        return Err(ApiError::invalid("the directory is a path within the repository, like deploy/shop"));
+        return Err(ApiError::invalid("invalid directory: must be a relative path within the repository, like deploy/shop"));
     }
     Ok(())
 }
@@ -181,7 +181,7 @@ pub(crate) async fn step_sync(
     match &mut step {
         // Strangers call webhooks, so only a call that changes something may reach the log.
         SyncStep::Wake { hook } => match before.gitops_sources.iter().find(|status| status.source.hook == *hook) {
-            None => return Err(ApiError::not_found("there is no such webhook")),
+            None => return Err(ApiError::not_found("webhook not found")),
             Some(status) if status.due <= at => return Ok(Json(response)),
             Some(_) => {}
         },

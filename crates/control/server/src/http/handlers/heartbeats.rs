@@ -118,7 +118,7 @@ impl StreamedHeartbeats {
         let alive = self
             .lines
             .read_heartbeat(&line)
-            .map_err(|error| ApiError::invalid(format!("a line of the body is no heartbeat: {error}")))?;
+            .map_err(|error| ApiError::invalid(format!("invalid heartbeat in the request body: {error}")))?;
         // The machine may have been removed since the stream began.
         let Sender { caller, presented, .. } = &self.sender;
         if Caller::of(&self.app.group.state().await.trust, presented, None, self.app.clock.now()) != *caller {
@@ -145,7 +145,7 @@ async fn keepalive(app: &App, node: &Name, alive: Alive, bytes: usize) -> Result
 async fn forward_message(app: &App, node: Name, message: NodeMessage, bytes: usize) -> Result<HeartbeatReply, ApiError> {
     match app.relay.forward_message(app, node, message, bytes).await? {
         NodeResponse::Accepted(reply) | NodeResponse::Delegated(reply) => Ok(*reply),
-        _ => Err(ApiError::new(ErrorCode::Internal, "the leader has not answered the heartbeat")),
+        _ => Err(ApiError::new(ErrorCode::Internal, "the leader did not acknowledge the heartbeat")),
     }
 }
 

@@ -37,7 +37,7 @@ pub(crate) async fn one(
     let read = Read::of(&app, &uri).await?;
     let job = readable(&read.state, &job, &sender)?;
     let history = view::job_history(&read.state, &job);
-    let history = history.ok_or_else(|| ApiError::not_found(format!("there is no job {job}")))?;
+    let history = history.ok_or_else(|| ApiError::not_found(format!("job {job} not found")))?;
     Ok(read.respond(JobHistory { stale: read.stale, ..history }))
 }
 
@@ -50,7 +50,7 @@ pub(crate) async fn run(
     let JobRunRequest {} = body.parse().await?;
     let namespaces = write.author().map(|author| author.namespaces).unwrap_or_default();
     let job = named(&*app.state().await?, &job, &namespaces)?;
-    let absent = || ApiError::not_found(format!("there is no job {job}"));
+    let absent = || ApiError::not_found(format!("job {job} not found"));
     let prepare = async |state: Arc<icefield_cluster::State>| {
         let revision = state.jobs.get(&job).ok_or_else(absent)?.revision;
         let step = JobStep::Start { cause: RunCause::Manual, revision, next: None };
@@ -70,9 +70,9 @@ pub(crate) async fn cancel(
     let namespaces = write.author().map(|author| author.namespaces).unwrap_or_default();
     let state = app.state().await?;
     let job = named(&state, &job, &namespaces)?;
-    let record = state.jobs.get(&job).ok_or_else(|| ApiError::not_found(format!("there is no job {job}")))?;
+    let record = state.jobs.get(&job).ok_or_else(|| ApiError::not_found(format!("job {job} not found")))?;
     let prepare = async |_| {
-        let idle = || ApiError::new(ErrorCode::Conflict, format!("no run of {job} is under way"));
+        let idle = || ApiError::new(ErrorCode::Conflict, format!("job {job} has no run in progress"));
         let run = record.run.as_ref().ok_or_else(idle)?.number;
         Ok(Command::Job { at: app.clock.now(), job: job.clone(), step: JobStep::Cancel { run } })
     };

@@ -203,7 +203,7 @@ pub(crate) async fn service(
 ) -> Result<Json<ServiceDetail>, ApiError> {
     let state = app.state().await?;
     let name = readable(&state, &service, &sender)?;
-    let record = state.services.get(&name).ok_or_else(|| ApiError::not_found(format!("there is no service {name}")))?;
+    let record = state.services.get(&name).ok_or_else(|| ApiError::not_found(format!("service {name} not found")))?;
     let units = record.units.iter().map(|(revision, planned)| (*revision, Arc::clone(&planned.unit))).collect();
     let update = state.spec.as_ref().and_then(|spec| spec.services.get(&name)).map(|service| service.update.clone());
     let status = app.look(state, move |state, seen| view::services(state, seen?, [&name]).pop()).await?;
@@ -242,7 +242,7 @@ pub(crate) async fn evaluate(
     body: JsonBody<EvaluateRequest>,
 ) -> Result<Json<EvaluateResponse>, ApiError> {
     let evaluator =
-        app.extras.evaluator.ok_or_else(|| ApiError::new(ErrorCode::Unsupported, "this server evaluates no files"))?;
+        app.extras.evaluator.ok_or_else(|| ApiError::new(ErrorCode::Unsupported, "this server does not support evaluating files"))?;
     let request = body.parse().await?;
     let state = app.state().await?;
     // Each evaluation may take much memory. The lock goes with the thread, which a client that leaves does not end.

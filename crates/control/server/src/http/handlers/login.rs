@@ -148,7 +148,7 @@ async fn exchange(app: &App, request: LoginRequest, author: &Author) -> Result<L
 }
 
 fn user_provider(config: &SsoConfig) -> Result<&UserProvider, ApiError> {
-    config.users.as_ref().ok_or_else(|| ApiError::not_found("this cluster has no single sign-on for users"))
+    config.users.as_ref().ok_or_else(|| ApiError::not_found("single sign-on for users is not configured on this cluster"))
 }
 
 async fn user_login<'a>(app: &'a App, provider: &'a UserProvider) -> Result<UserLogin<'a>, ApiError> {

@@ -56,7 +56,7 @@ pub(crate) async fn certificate(
     let ServiceCertificateRequest { service, request } = body.parse().await?;
     let state = app.state().await?;
     let Some(spec) = state.spec.as_ref().filter(|spec| spec.mesh.is_some() && runs(&state, &node, &service)) else {
-        return Err(ApiError::new(ErrorCode::Conflict, format!("{node} runs no {service} in a mesh")));
+        return Err(ApiError::new(ErrorCode::Conflict, format!("node {node} does not run {service} in the mesh")));
     };
     let (signer, bundle) = match &state.trust.bundle {
         Some(bundle) => (app.vault.signer(&state).map_err(no_signer)?.ok_or_else(no_trust)?, bundle.clone()),
@@ -93,7 +93,7 @@ fn runs(state: &Agreed, node: &Name, service: &ServiceName) -> bool {
 
 /// Returns the CA of a cluster without TLS, and creates it at the first call.
 async fn local_ca(app: &App, cluster: &Name) -> Result<CertificateAuthority, ApiError> {
-    let failed = || ApiError::new(ErrorCode::Unavailable, "the authority of the mesh cannot be had; try again");
+    let failed = || ApiError::new(ErrorCode::Unavailable, "the mesh CA is unavailable; try again");
     let id = SecretId { namespace: None, name: name(LOCAL_CA)? };
     // All nodes ask at once, and must get the same one.
     let _guard = app.apply_lock.lock().await;

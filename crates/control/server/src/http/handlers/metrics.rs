@@ -33,7 +33,7 @@ use crate::monitoring::{ServerMetrics, node_metrics, replica_metrics};
 /// Returns the metrics of this server. They are sent while they are written.
 pub(crate) async fn of_server(State(app): State<Arc<App>>) -> Result<Response, ApiError> {
     let turn = Arc::clone(&app.monitoring.scrapes).try_acquire_owned();
-    let turn = turn.map_err(|_| ApiError::overloaded("too many are scraping this server"))?;
+    let turn = turn.map_err(|_| ApiError::overloaded("too many concurrent scrapes"))?;
     let metrics = ServerMetrics::read(&app).await;
     let (chunks, mut written) = mpsc::channel(2);
     tokio::task::spawn_blocking(move || {
@@ -80,7 +80,7 @@ pub(crate) async fn of_replica(
     sender: Sender,
 ) -> Result<Response, ApiError> {
     let index: ReplicaIndex =
-        index.parse().map_err(|_| ApiError::invalid(format!("{index:?} is not the index of a replica")))?;
+        index.parse().map_err(|_| ApiError::invalid(format!("invalid replica index {index:?}")))?;
     let state = app.group.state().await;
     let text = replica_metrics(&app, &state, &ReplicaId::new(readable(&state, &service, &sender)?, index)).await?;
     Ok(([(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8"), (X_CONTENT_TYPE_OPTIONS, "nosniff")], text)
@@ -114,7 +114,7 @@ pub(crate) async fn targets(
         }
         "nodes" => blocking(move || nodes(&state, &ways, port)).await?,
         "services" => blocking(move || services(&state)).await?,
-        _ => return Err(ApiError::not_found("the targets are servers, nodes and services")),
+        _ => return Err(ApiError::not_found("unknown target kind: must be servers, nodes or services")),
     };
     Ok(Json(ScrapeTargets(groups)))
 }

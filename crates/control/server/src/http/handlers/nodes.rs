@@ -66,7 +66,7 @@ pub(crate) async fn drain(
 }
 
 fn not_found(node: &Name) -> ApiError {
-    ApiError::not_found(format!("there is no node {node}, or its agent has not been seen yet"))
+    ApiError::not_found(format!("node {node} not found, or its agent has not registered yet"))
 }
 
 /// Returns the systems that a node was asked to run, newest first.
@@ -78,7 +78,7 @@ pub(crate) async fn history(
     let node = name(&node)?;
     let read = Read::of(&app, &uri).await?;
     let history = view::node_history(&read.state, &node);
-    let history = history.ok_or_else(|| ApiError::not_found(format!("there is no node {node}")))?;
+    let history = history.ok_or_else(|| ApiError::not_found(format!("node {node} not found")))?;
     Ok(read.respond(NodeHistory { stale: read.stale, ..history }))
 }
 
@@ -93,12 +93,12 @@ pub(crate) async fn generation(
     const MAX_RESPONSE_BYTES: usize = 32 << 20;
     let node = name(&node)?;
     let number: GenerationNumber =
-        number.parse().map_err(|_| ApiError::invalid(format!("{number:?} is not the number of a generation")))?;
+        number.parse().map_err(|_| ApiError::invalid(format!("invalid generation number {number:?}")))?;
     let state = app.state().await?;
     let generation: PastGeneration =
         AgentClient::of(&app, &state, &node)?.json(&format!("/v1/generations/{number}"), RESPONSE_TIMEOUT, MAX_RESPONSE_BYTES).await?;
     if generation.generation.number != number || generation.generation.config.node != node {
-        let message = format!("the agent of node {node} answers with something else than its generation {number}");
+        let message = format!("the agent on node {node} returned an invalid response for generation {number}");
         return Err(ApiError::new(ErrorCode::Conflict, message));
     }
     Ok(Json(generation))

@@ -41,7 +41,7 @@ pub(crate) async fn receive(
     part: Bytes,
 ) -> Result<Json<PackageProgress>, ApiError> {
     let position @ PartQuery { size, .. } = query(&uri)?;
-    let path: StorePath = package.parse().map_err(|_| ApiError::invalid(format!("{package:?} is not a package")))?;
+    let path: StorePath = package.parse().map_err(|_| ApiError::invalid(format!("invalid package name {package:?}")))?;
     let hash = path.hash();
     let state = app.group.state().await;
     let shared = Arc::clone(&app);
@@ -115,7 +115,7 @@ pub(crate) fn check_possessed(app: &App, state: &Agreed, sender: &Sender, spec: 
     for (user, path) in package_uses(spec).filter(|(user, _)| sender.scope(state).has(user)) {
         if !used.contains(path.base_name()) && !app.packages.uploads().is_complete(&tenant, path.base_name()) {
             let message = format!(
-                "{user} needs the package {}, which you have not sent to this leader; apply or push again",
+                "{user} needs the package {}, which you have not uploaded to the current leader; apply or push again",
                 path.short()
             );
             return Err(ApiError::new(ErrorCode::Forbidden, message));
@@ -143,20 +143,20 @@ pub(crate) async fn info(
 ) -> Result<Response, ApiError> {
     let InfoQuery { fetch, .. } = query(&uri)?;
     let hash = file.strip_suffix(".narinfo").and_then(|hash| hash.parse::<PathHash>().ok());
-    let hash = hash.ok_or_else(|| ApiError::not_found(format!("{file:?} is not the file of a package")))?;
+    let hash = hash.ok_or_else(|| ApiError::not_found(format!("invalid package file name {file:?}")))?;
     if fetch {
         app.packages.obtain(hash).await;
     }
     let packages = app.packages.packages().clone();
     let text = blocking(move || packages.narinfo(hash)).await?.map_err(unreadable)?;
-    text.map(IntoResponse::into_response).ok_or_else(|| ApiError::not_found("this server does not have the package"))
+    text.map(IntoResponse::into_response).ok_or_else(|| ApiError::not_found("package not found on this server"))
 }
 
 /// Returns the files of a package in the archive format of Nix.
 pub(crate) async fn files(State(app): State<Arc<App>>, Path(file): Path<String>) -> Result<Response, ApiError> {
     let packages = app.packages.packages().clone();
     let nar = blocking(move || packages.nar(&file)).await?.map_err(unreadable)?;
-    let (nar, _) = nar.ok_or_else(|| ApiError::not_found("this server does not have the package"))?;
+    let (nar, _) = nar.ok_or_else(|| ApiError::not_found("package not found on this server"))?;
     let chunks = ReaderStream::with_capacity(tokio::fs::File::from_std(nar), CHUNK_BYTES);
     let mut response = Response::new(Body::from_stream(chunks));
     response.extensions_mut().insert(Streaming);
@@ -171,8 +171,8 @@ pub(crate) fn unsent(spec: &Spec) -> Problems {
     for (field, name, run) in services.chain(jobs) {
         let lacks_image = matches!(run, Run::Container(container) if container.lacks_image());
         if lacks_image || run.packages().iter().any(|package| package.stored().is_none()) {
-            let problem = Problem::new(format!("{field}.{name}.run"), "its files are not in the cluster");
-            problems.add(problem.help("`icefield apply FILE` sends them"));
+            let problem = Problem::new(format!("{field}.{name}.run"), "its files have not been uploaded to the cluster");
+            problems.add(problem.help("upload them with `icefield apply FILE`"));
         }
     }
     problems
@@ -191,8 +191,8 @@ pub(crate) async fn check_stored(app: &App, spec: &Spec) -> Result<(), ApiError>
         if !app.packages.is_stored(hash).await {
             let short = path.short();
             let message = format!(
-                "the files {short} are not on most servers; `icefield apply FILE` sends them, and `icefield cluster member list` shows \
-                 which servers answer"
+                "package {short} is not stored on a quorum of servers; upload it with `icefield apply FILE`, and check which \
+                 servers are reachable with `icefield cluster member list`"
             );
             return Err(ErrorBody::new(ErrorCode::Conflict, message).into());
         }
@@ -201,8 +201,8 @@ pub(crate) async fn check_stored(app: &App, spec: &Spec) -> Result<(), ApiError>
 }
 
 pub(crate) fn unreadable(error: std::io::Error) -> ApiError {
-    tracing::error!(%error, "a package cannot be read");
-    ApiError::new(ErrorCode::Internal, "this server cannot read the package; its log says more")
+    tracing::error!(%error, "cannot read a package");
+    ApiError::new(ErrorCode::Internal, "cannot read the package; see the server log")
 }
 
 impl From<ReceiveError> for ApiError {
@@ -212,7 +212,7 @@ impl From<ReceiveError> for ApiError {
             ReceiveError::Damaged(_) => ErrorCode::Invalid,
             ReceiveError::Full { .. } => ErrorCode::ReadOnly,
             ReceiveError::Io(error) => {
-                tracing::error!(%error, "a package cannot be stored");
+                tracing::error!(%error, "cannot store a package");
                 ErrorCode::Internal
             }
         };

@@ -42,7 +42,7 @@ pub(crate) async fn report(
     let address = state.nodes.get(&node).and_then(|record| Some(record.api.split_once("://")?.1));
     let Some((witnesses, address)) = witnesses.zip(address) else { return Ok(Json(Reach::Unknown)) };
     if !app.unreachable_limits.lock().take(&watcher, since) {
-        return Err(ApiError::overloaded(format!("{watcher} reports unreachable nodes too often")));
+        return Err(ApiError::overloaded(format!("{watcher} exceeded the rate limit for reporting unreachable nodes")));
     }
     let time_limit = waited.clamp(WAIT_TIMEOUT.0, WAIT_TIMEOUT.1);
     let path = format!("/v1/reach?address={}&wait={}", percent_encode(&address), time_limit.get());

@@ -41,12 +41,12 @@ pub(crate) async fn search(
     let ahead = ahead.unwrap_or_default();
     if !(1..=RebalanceRequest::MAX_SECONDS).contains(&seconds) {
         let longest = RebalanceRequest::MAX_SECONDS;
-        return Err(ApiError::invalid(format!("seconds is {seconds}; it may be from 1 to {longest}")));
+        return Err(ApiError::invalid(format!("invalid seconds {seconds}: must be from 1 to {longest}")));
     }
     check_ahead(ahead)?;
     // Only one search runs at a time, because each may use all CPUs.
     let Ok(search_lock) = Arc::clone(&app.search_lock).try_lock_owned() else {
-        return Err(conflict("a better layout is being looked for already; try again when that is done"));
+        return Err(conflict("a rebalance search is already running; try again when it has finished"));
     };
     let state = app.state().await?;
     let outlook = monitoring::outlook(app, &state, ahead).await?;
@@ -75,7 +75,7 @@ fn solvers(choice: SolverChoice) -> &'static [&'static dyn Solver] {
 
 fn check_ahead(ahead: Millis) -> Result<(), ApiError> {
     if ahead > RebalanceRequest::MAX_AHEAD {
-        return Err(ApiError::invalid(format!("ahead is {ahead}; it may be at most {}", RebalanceRequest::MAX_AHEAD)));
+        return Err(ApiError::invalid(format!("invalid ahead {ahead}: must be at most {}", RebalanceRequest::MAX_AHEAD)));
     }
     Ok(())
 }
@@ -126,8 +126,7 @@ pub(crate) async fn start_command(
     RebalanceStart { version: seen, changes, reservations }: RebalanceStart,
 ) -> Result<Command, ApiError> {
     if seen < state.basis {
-        let message = "the spec, the nodes or the placement have changed since this was proposed; look for a better \
-                       layout again";
+        let message = "the spec, the nodes or the placement have changed since this was proposed; run the rebalance again";
         return Err(conflict(message));
     }
     let at = app.clock.now();
@@ -140,7 +139,7 @@ pub(crate) async fn start_command(
         let max = Reservation::MAX;
         let furthest = RebalanceRequest::MAX_AHEAD;
         let message =
-            format!("there may be {max} reservations, for declared services and nodes, and for at most {furthest}");
+            format!("invalid reservations: at most {max} are allowed, only for declared services and nodes, and for at most {furthest}");
         return Err(ApiError::invalid(message));
     }
     let changes = blocking(move || check(&state, &changes)).await?.map_err(conflict)?;

@@ -52,5 +52,5 @@ pub(crate) async fn control(
 }
 
 pub(crate) fn not_found(service: &ServiceName) -> ApiError {
-    ApiError::not_found(format!("there is no service {service}"))
+    ApiError::not_found(format!("service {service} not found"))
 }

@@ -62,7 +62,7 @@ pub(crate) async fn set(
 ) -> Result<Json<SecretResponse>, ApiError> {
     let SecretRequest { name, namespace, value } = body.parse().await?;
     if value.reveal().len() > SecretValue::MAX_BYTES {
-        let message = format!("a secret has at most {} KiB", SecretValue::MAX_BYTES >> 10);
+        let message = format!("a secret must be at most {} KiB", SecretValue::MAX_BYTES >> 10);
         return Err(ApiError::new(ErrorCode::TooLarge, message));
     }
     let id = SecretId { namespace, name };
@@ -131,7 +131,7 @@ fn check_quota(state: &Agreed, id: &SecretId, is_restricted: bool) -> Result<(),
     if !is_restricted || records.contains_key(id) || !full() {
         return Ok(());
     }
-    let message = format!("the namespace of {id} has {MAX_SECRETS} secrets already; remove some (`icefield secret rm NAME`)");
+    let message = format!("the namespace of {id} has reached the limit of {MAX_SECRETS} secrets; remove some (`icefield secret rm NAME`)");
     Err(ApiError::new(ErrorCode::Conflict, message))
 }
 
@@ -158,8 +158,8 @@ fn check_users(state: &Agreed, id: &SecretId) -> Result<(), ApiError> {
         let Some(unit) = service.or_else(|| spec.jobs.get(name).map(|job| &job.unit)) else { continue };
         if let Some((variable, _)) = unit.secret_env.iter().find(|(_, secret)| **secret == id.name) {
             let message = format!(
-                "{name} gets {id} as the variable {variable}, which can only hold text without zero bytes; give it \
-                 this value as a file, or encode it, for example in base64"
+                "{name} uses {id} as the environment variable {variable}, which must be text without NUL bytes; mount the secret \
+                 as a file, or encode it, for example in base64"
             );
             return Err(ApiError::invalid(message));
         }
@@ -204,7 +204,7 @@ pub(crate) fn check_telemetry(state: &icefield_cluster::State, spec: &icefield_s
         None => Ok(()),
         Some(name) => {
             let message = format!(
-                "telemetry() names the secret \"{name}\", which is not there; `icefield secret set {name}` makes it"
+                "telemetry() references the secret \"{name}\", which does not exist; create it with `icefield secret set {name}`"
             );
             Err(ApiError::new(ErrorCode::UnknownSecret, message))
         }
@@ -226,14 +226,14 @@ pub(crate) async fn registry_login(
         return Err(ApiError::new(ErrorCode::Forbidden, format!("the secret {id} is not in one of your namespaces")));
     }
     let (number, version) =
-        state.secrets.newest(&id).ok_or_else(|| ApiError::not_found(format!("there is no secret {id}")))?;
+        state.secrets.newest(&id).ok_or_else(|| ApiError::not_found(format!("secret {id} not found")))?;
     let key = app.vault.cluster_key(&state).map_err(failure)?.ok_or_else(|| failure(VaultError::Closed))?;
     let value = key.open(&id.to_string(), &version.sealed).map_err(failure)?;
     let login = RegistryLogin::find(value.reveal(), &registry).ok_or_else(|| {
-        let how = "`podman login --authfile FILE REGISTRY` writes a file to set it to";
-        ApiError::not_found(format!("the secret {id} has no login for this registry; {how}"))
+        let how = "set it to the file written by `podman login --authfile FILE REGISTRY`";
+        ApiError::not_found(format!("secret {id} has no credentials for this registry; {how}"))
     })?;
-    app.audit(sender.author.facts(None, format!("gave a login from {id} version {number}"))).await?;
+    app.audit(sender.author.facts(None, format!("read registry credentials from {id} version {number}"))).await?;
     Ok(Json(login))
 }
 
@@ -277,15 +277,15 @@ async fn audit_read(app: &App, node: &Name, author: Author, given: &BTreeMap<Sec
     let news = reads().read(node, &author.from, given.keys().copied().collect(), author.at);
     let Some(NewSecretRead { versions, held_back }) = news else { return };
     let name = |number: &SecretVersion| given.get(number).map(|(id, _)| format!("{id} version {number}"));
-    let mut outcome = format!("gave {}", versions.iter().take(MAX_NAMED).filter_map(name).collect::<Vec<_>>().join(", "));
+    let mut outcome = format!("read {}", versions.iter().take(MAX_NAMED).filter_map(name).collect::<Vec<_>>().join(", "));
     if versions.len() > MAX_NAMED {
         outcome += &format!(" and {} more", versions.len() - MAX_NAMED);
     }
     if held_back > 0 {
-        outcome += &format!(" ({held_back} reads of this node before this one were not written down)");
+        outcome += &format!(" ({held_back} earlier reads by this node suppressed)");
     }
     if let Err(error) = app.audit(author.facts(None, outcome)).await {
-        tracing::warn!(%node, ?error, "that a node was given secrets is not in the audit log yet");
+        tracing::warn!(%node, ?error, "cannot record a node's secret access in the audit log yet");
         reads().forget(node);
     }
 }
@@ -303,12 +303,12 @@ pub(crate) async fn server_key(
         _ => false,
     };
     if !own {
-        return Err(ApiError::new(ErrorCode::Forbidden, "a server makes only its own key known"));
+        return Err(ApiError::new(ErrorCode::Forbidden, "a server can only register its own key"));
     }
     let ServerKeyRequest { public } = body.parse().await?;
-    let public: PublicKey = public.parse().map_err(|_| ApiError::invalid("this is no X25519 public key in base64"))?;
+    let public: PublicKey = public.parse().map_err(|_| ApiError::invalid("invalid public key: must be a base64-encoded X25519 key"))?;
     if !member_infos(&app.group).contains(&server) {
-        return Err(ApiError::not_found(format!("there is no server {server} in this cluster")));
+        return Err(ApiError::not_found(format!("server {server} not found in this cluster")));
     }
     let step = SecretStep::Public { server, public };
     settle(app.group.propose(Command::Secret { at: app.clock.now(), step }).await?)?;
@@ -323,7 +323,7 @@ pub(crate) async fn backup_key(
     body: JsonBody<BackupKeyRequest>,
 ) -> Result<Json<BackupKeyResponse>, ApiError> {
     let BackupKeyRequest { public } = body.parse().await?;
-    let public: PublicKey = public.parse().map_err(|_| ApiError::invalid("this is no X25519 public key in base64"))?;
+    let public: PublicKey = public.parse().map_err(|_| ApiError::invalid("invalid public key: must be a base64-encoded X25519 key"))?;
     app.audit(sender.author.facts(None, "done".into())).await?;
     let state = app.state().await?;
     let key = app.vault.cluster_key(&state).map_err(failure)?;
@@ -355,8 +355,8 @@ pub(crate) fn resolved(
         Err(missing) => missing,
     };
     let message = match missing.len() {
-        1 => "the spec names a secret that is not there".to_owned(),
-        count => format!("the spec names {count} secrets that are not there"),
+        1 => "the spec references a secret that does not exist".to_owned(),
+        count => format!("the spec references {count} secrets that do not exist"),
     };
     let details = missing.iter().map(MissingSecret::to_string).collect();
     Err(ErrorBody { code: ErrorCode::UnknownSecret, message, details }.into())
@@ -366,10 +366,10 @@ pub(crate) fn failure(error: VaultError) -> ApiError {
     match error {
         VaultError::Closed => ApiError::new(
             ErrorCode::Unavailable,
-            "this server has not received the key for the secrets yet; another server sends it in a moment",
+            "this server has not received the secrets encryption key from its peers yet; try again in a moment",
         ),
         VaultError::Lost | VaultError::Damaged | VaultError::NoRandomness => {
-            ApiError::new(ErrorCode::Internal, format!("a secret: {error}"))
+            ApiError::new(ErrorCode::Internal, format!("cannot access a secret: {error}"))
         }
     }
 }

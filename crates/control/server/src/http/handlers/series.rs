@@ -45,7 +45,7 @@ pub(crate) async fn sample(
     let sample = Box::new(body.parse_throttled(&app.compute_limit).await?);
     match app.relay.forward_message(&app, node, NodeMessage::Sample(sample), bytes).await? {
         NodeResponse::Sampled(order) => Ok(Json(order)),
-        _ => Err(ApiError::new(ErrorCode::Internal, "the leader has not answered the sample")),
+        _ => Err(ApiError::new(ErrorCode::Internal, "the leader did not acknowledge the metrics sample")),
     }
 }
 
@@ -139,7 +139,7 @@ pub(crate) async fn series(
         (None, None, Some(node)) => Subject::Node(node),
         (Some(service), None, None) => Subject::Service(service),
         (Some(service), Some(index), None) => Subject::Replica(service, index),
-        _ => return Err(ApiError::invalid("ask for a node, for a service, or for a service and one of its replicas")),
+        _ => return Err(ApiError::invalid("specify a node, a service, or a service and one of its replicas")),
     };
     let seconds = seconds(since.as_deref(), 3_600)?;
     let time = now(&app);
@@ -153,7 +153,7 @@ pub(crate) async fn series(
         match read_charts(&app, prometheus, queries, (time, width, seconds.div_ceil(width))).await {
             Ok(series) if !series.values.is_empty() => return Ok(Json(series)),
             Ok(_) => {}
-            Err(error) => tracing::debug!(%error, "Prometheus gives no chart"),
+            Err(error) => tracing::debug!(%error, "Prometheus query failed"),
         }
         source = SeriesSource::Fallback;
     }
@@ -198,7 +198,7 @@ pub(crate) async fn slos(State(app): State<Arc<App>>, sender: Sender, uri: Uri) 
     if let Some(name) =
         only.as_ref().filter(|name| !state.spec.as_ref().is_some_and(|spec| spec.services.contains_key(*name)))
     {
-        return Err(ApiError::not_found(format!("there is no service {name}")));
+        return Err(ApiError::not_found(format!("service {name} not found")));
     }
     let seconds = seconds(since.as_deref(), DAY)?.min(30 * DAY);
     let time = now(&app);
@@ -240,7 +240,7 @@ pub(crate) async fn block(
     uri: Uri,
 ) -> Result<Json<BlockPage>, ApiError> {
     let BlockQuery { from, .. } = query(&uri)?;
-    let key = key.parse().map_err(|_| ApiError::invalid("a block has a number"))?;
+    let key = key.parse().map_err(|_| ApiError::invalid("invalid block key: must be a number"))?;
     let page = app.monitoring.history.read(move |history| {
         let chunks =
             history.page(key, &from)?.into_iter().map(|(subject, chunk)| (subject, BASE64.encode(&chunk))).collect();

@@ -26,7 +26,7 @@ pub(crate) fn server_url(text: &str, secure: bool) -> Result<String, ApiError> {
     match is_url {
         true => Ok(trimmed.to_owned()),
         false => Err(ApiError::invalid(format!(
-            "{text:?} is not the URL of a server; write it like {}://10.0.0.1:7700",
+            "invalid server URL {text:?}: expected a URL like {}://10.0.0.1:7700",
             if secure { "https" } else { "http" }
         ))),
     }

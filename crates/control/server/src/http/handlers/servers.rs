@@ -37,16 +37,16 @@ pub(crate) async fn join(
 ) -> Result<Json<JoinResponse>, ApiError> {
     let JoinRequest { name, api, replaces } = body.parse().await?;
     if !is_name(&name) {
-        let message = format!("{name:?} cannot be a server's name; take lower-case letters, digits and dashes");
+        let message = format!("invalid server name {name:?}: use lower-case letters, digits and dashes");
         return Err(ApiError::invalid(message));
     }
     check_own(&sender, &name)?;
     let api = server_url(&api, app.keyring.is_some())?;
     app.state().await?;
-    let instead = replaces.as_ref().map_or_else(String::new, |replaced| format!(" instead of {replaced}"));
+    let instead = replaces.as_ref().map_or_else(String::new, |replaced| format!(", replacing {replaced}"));
     let member = Member { name, api, replaces: replaces.clone() };
     app.group.check_addition(&member)?;
-    record_event(&app, &sender, &member.name, format!("is taken in{instead}")).await?;
+    record_event(&app, &sender, &member.name, format!("joined the cluster{instead}")).await?;
     let number = app.group.add(fresh_number(), member).await?;
     if let Some(replaced) = replaces {
         revoke_certificates(&app, &sender, &replaced).await?;
@@ -59,7 +59,7 @@ fn check_own(sender: &Sender, server: &str) -> Result<(), ApiError> {
     match &sender.caller {
         Caller::Server(name) if name.as_str() != server => {
             let message =
-                format!("this concerns server {server}, and {} asks; a server speaks only for itself", sender.caller);
+                format!("the request is for server {server} but was sent by {}; a server can only act on its own behalf", sender.caller);
             Err(ApiError::new(ErrorCode::Forbidden, message))
         }
         _ => Ok(()),
@@ -78,7 +78,7 @@ pub(crate) async fn relocate(
     let api = server_url(&api, app.keyring.is_some())?;
     app.state().await?;
     app.group.check_member(&server)?;
-    record_event(&app, &sender, &server, format!("is reached at {api} now")).await?;
+    record_event(&app, &sender, &server, format!("address changed to {api}")).await?;
     app.group.relocate(&server, &api).await?;
     Ok(Json(servers(&app).await))
 }
@@ -109,7 +109,7 @@ pub(crate) async fn remove(
         Err(MembershipError::Unknown { .. }) if has_begun || is_enrolled(&app, &server).await => {}
         checked => drop(checked?),
     }
-    let notes = vec![(EventKind::Trust, format!("server {server}"), "is removed".to_owned())];
+    let notes = vec![(EventKind::Trust, format!("server {server}"), "removed from the cluster".to_owned())];
     app.change(&write, Command::Note { at: app.clock.now(), notes }).await?;
     match app.group.remove(&server, force).await {
         Err(MembershipError::Unknown { .. }) => {}

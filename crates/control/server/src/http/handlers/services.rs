@@ -29,7 +29,7 @@ pub(crate) async fn explain(
 ) -> Result<ReadResponse<ServiceExplanation>, ApiError> {
     let read = Read::of(&app, &uri).await?;
     let service = readable(&read.state, &service, &sender)?;
-    let absent = ApiError::not_found(format!("there is no service {service}"));
+    let absent = ApiError::not_found(format!("service {service} not found"));
     let explanation = view::explain(&read.state, &service).ok_or(absent)?;
     Ok(read.respond(ServiceExplanation { stale: read.stale, ..explanation }))
 }
@@ -62,7 +62,7 @@ pub(crate) async fn logs(
     /// The timeout for the start of the agent's response.
     const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
     let index: ReplicaIndex =
-        index.parse().map_err(|_| ApiError::invalid(format!("{index:?} is not the index of a replica")))?;
+        index.parse().map_err(|_| ApiError::invalid(format!("invalid replica index {index:?}")))?;
     let LogQuery { tail, follow, since, until, grep, times, node, stale } = query(&uri)?;
     let Read { state, stale } = Read::new(&app, stale).await?;
     let replica = ReplicaId::new(readable(&state, &service, &sender)?, index);
@@ -70,7 +70,7 @@ pub(crate) async fn logs(
     let past = || state.jobs.get(&replica.service)?.node_of(replica.index);
     let placed = || state.placed.get(&replica).map(|assignment| &assignment.node);
     let Some(node) = node.as_ref().or_else(placed).or_else(past) else {
-        return Err(ApiError::not_found(format!("replica {replica} is on no node")));
+        return Err(ApiError::not_found(format!("replica {replica} is not placed on any node")));
     };
     let mut path = format!("/v1/replicas/{}/{index}/logs?follow={follow}", replica.service.file_name());
     let numbers = [

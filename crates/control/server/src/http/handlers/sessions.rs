@@ -35,7 +35,7 @@ pub(crate) async fn open(
     /// The timeout for the start of the agent's response.
     const RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
     let index: ReplicaIndex =
-        index.parse().map_err(|_| ApiError::invalid(format!("{index:?} is not the index of a replica")))?;
+        index.parse().map_err(|_| ApiError::invalid(format!("invalid replica index {index:?}")))?;
     let state = app.state().await?;
     let author = sender.author;
     let replica = ReplicaId::new(named(&state, &service, &author.namespaces)?, index);
@@ -44,14 +44,14 @@ pub(crate) async fn open(
     }
     check_session(&state, &replica.service, &author.namespaces)?;
     let Some(node) = state.placed.get(&replica).map(|assignment| assignment.node.clone()) else {
-        return Err(ApiError::not_found(format!("replica {replica} is on no node")));
+        return Err(ApiError::not_found(format!("replica {replica} is not placed on any node")));
     };
     let agent = AgentClient::of(&app, &state, &node)?;
 
     let mut body = RequestLines::new(body);
     let line = body.next(SessionRequest::MAX_BYTES).await?;
     let request: SessionRequest = serde_json::from_slice(&line).map_err(|error| {
-        ApiError::invalid(format!("the first line of the body does not describe a session: {error}"))
+        ApiError::invalid(format!("invalid session request in the first line of the body: {error}"))
     })?;
     let mut facts = author.facts(None, "begun".into());
     facts.subject = format!("{replica} on {node}: {request}");

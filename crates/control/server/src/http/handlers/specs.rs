@@ -52,11 +52,11 @@ pub(crate) async fn past_spec(
     uri: Uri,
 ) -> Result<Encoded<Spec>, ApiError> {
     let number: StateVersion =
-        version.parse().map_err(|_| ApiError::invalid(format!("{version:?} is not a version")))?;
+        version.parse().map_err(|_| ApiError::invalid(format!("invalid version {version:?}")))?;
     let read = Read::of(&app, &uri).await?;
     let spec = read.state.spec_of(number).ok_or_else(|| {
         let kept: Vec<String> = read.state.retained_versions().iter().map(ToString::to_string).collect();
-        ApiError::not_found(format!("the spec of version {number} is not kept; kept are {}", kept.join(", ")))
+        ApiError::not_found(format!("spec version {number} is not retained; available versions: {}", kept.join(", ")))
     })?;
     Ok(may_block(async { read.respond(sender.scope(&read.state).spec(&spec)).encode() }).await)
 }
@@ -264,8 +264,8 @@ pub(crate) fn invalid(problems: &Problems) -> Result<(), ApiError> {
         return Ok(());
     }
     let message = match problems.count() {
-        1 => "the spec has a problem".to_owned(),
-        count => format!("the spec has {count} problems"),
+        1 => "the spec has 1 error".to_owned(),
+        count => format!("the spec has {count} errors"),
     };
     Err(ErrorBody { code: ErrorCode::InvalidSpec, message, details: problems.lines() }.into())
 }
@@ -294,8 +294,8 @@ fn report(
 pub(crate) fn unplaced(report: &PlanReport) -> ErrorBody {
     const MAX_SHOWN: usize = 20;
     let message = match report.unplaced.len() {
-        1 => "one replica would fit nowhere".to_owned(),
-        count => format!("{count} replicas would fit nowhere"),
+        1 => "1 replica cannot be placed".to_owned(),
+        count => format!("{count} replicas cannot be placed"),
     };
     // Successive replicas that fit nowhere for the same reasons share a line.
     let alike = |a: &UnplacedReplica, b: &UnplacedReplica| {

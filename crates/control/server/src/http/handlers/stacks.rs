@@ -61,7 +61,7 @@ fn check_team_part(stack: &Stack, spec: &Spec) -> Result<(), ApiError> {
     let name = &stack.name;
     check_variables(&stack.variables)?;
     if *spec != spec.clone().into_workloads() {
-        let message = format!("{name} may declare only services, jobs and log sinks; the rest is the fleet's");
+        let message = format!("{name} may declare only services, jobs and log sinks; everything else belongs in the fleet's spec");
         return Err(ApiError::new(ErrorCode::InvalidSpec, message));
     }
     let workloads = spec.workloads().into_iter();
@@ -70,7 +70,7 @@ fn check_team_part(stack: &Stack, spec: &Spec) -> Result<(), ApiError> {
     if details.is_empty() {
         return Ok(());
     }
-    let message = format!("{name} may declare only what is in its own namespace, and these are not");
+    let message = format!("{name} may declare objects only in its own namespace; these are outside it");
     Err(ErrorBody { code: ErrorCode::Forbidden, message, details }.into())
 }
 
@@ -82,7 +82,7 @@ pub(crate) fn check_variables<'a>(
         0..=Stack::VARIABLES => Ok(()),
         _ => Err(ApiError::new(
             ErrorCode::TooLarge,
-            format!("variables have at most {} KiB together", Stack::VARIABLES >> 10),
+            format!("variables must total at most {} KiB", Stack::VARIABLES >> 10),
         )),
     }
 }
@@ -109,8 +109,7 @@ pub(crate) fn merged_spec(state: &Agreed, request: &ApplyRequest, author: Option
     let details: Vec<String> =
         taken.take(MAX_LISTED).map(|(name, owner)| format!("{name} is in {}", StackName::describe(owner))).collect();
     if !details.is_empty() && !request.take_over {
-        let message = "another stack has these already; give them other names, or move them here with \
-                       `icefield apply --take-over`";
+        let message = "another stack already owns these; rename them, or move them here with `icefield apply --take-over`";
         return Err(ErrorBody { code: ErrorCode::Conflict, message: message.into(), details }.into());
     }
     checked(state.with_part(request.part(), request.spec.clone()).map_err(Rejection::from)?, request.part())
@@ -124,7 +123,7 @@ fn check_team(state: &Agreed, name: &StackName, spec: &Spec, author: Option<&Aut
         let allowed = state.with_environments(author.namespaces.clone(), environment.as_ref());
         let used: BTreeSet<&str> = spec.workloads().into_iter().filter_map(|workload| workload.namespace()).collect();
         if let Some(foreign) = used.into_iter().find(|used| !allowed.is_empty() && !allowed.contains(*used)) {
-            let message = format!("the namespace {foreign} is another team's; give the branch another name");
+            let message = format!("namespace {foreign} belongs to another team; rename the branch");
             return Err(ApiError::new(ErrorCode::Forbidden, message));
         }
     }

@@ -51,7 +51,7 @@ pub(crate) async fn rotate(
             TrustStep::Advance { phase, without: state.trust.waits_for().into_iter().cloned().collect() }
         }
         (true, None) => {
-            let message = "no rotation is under way, so there is none to finish; `icefield auth ca rotate` starts one";
+            let message = "no CA rotation is in progress; start one with `icefield auth ca rotate`";
             return Err(ApiError::new(ErrorCode::Conflict, message));
         }
         (false, _) => {
@@ -80,7 +80,7 @@ pub(crate) async fn create_join_token(
     let JoinTokenRequest { id, hash, role, name, pool, valid } = body.parse().await?;
     if let Some(pool) = &pool {
         if role != JoinRole::Node || name.is_some() || pool.limit == 0 {
-            return Err(ApiError::invalid("a pool's token is for at least one node, and for none by name"));
+            return Err(ApiError::invalid("a pool token must allow at least one node and cannot be bound to a node name"));
         }
         if !app.state().await?.spec.as_ref().is_some_and(|spec| spec.pools.contains_key(&pool.name)) {
             return Err(Rejection::from(TrustRejection::NoPool(pool.name.clone())).into());
@@ -106,7 +106,7 @@ pub(crate) async fn revoke_join_token(
     Path(id): Path<String>,
     write: Write,
 ) -> Result<Json<JoinTokens>, ApiError> {
-    let id: TokenId = id.parse().map_err(|_| ApiError::invalid(format!("{id:?} is not the id of a token")))?;
+    let id: TokenId = id.parse().map_err(|_| ApiError::invalid(format!("invalid token ID {id:?}")))?;
     change_trust(&app, &write, TrustStep::RevokeJoinToken { id }).await?;
     Ok(Json(all_join_tokens(&*app.group.state().await)))
 }
@@ -192,7 +192,7 @@ pub(crate) async fn admin_token(
                 TrustStep::RotateUser { name: name.clone(), token, overlap: Millis::default() }
             }
             Some(record) => {
-                let message = format!("{name} has the role {}; name an admin, or somebody new", record.role);
+                let message = format!("{name} has the role {}; specify an admin or a new user", record.role);
                 return Err(ApiError::new(ErrorCode::Conflict, message));
             }
         };
@@ -231,7 +231,8 @@ pub(crate) async fn audit(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<
 pub(crate) fn check_new_team(state: &Agreed, team: &Name) -> Result<(), ApiError> {
     let Some((used, owner)) = state.taken_by_team(team) else { return Ok(()) };
     let message = format!(
-        "a team {team} would get {used}, an environment of {owner} with services or secrets; remove those, or take another name"
+        "team {team} would take over {used}, an environment of {owner} that has services or secrets; remove those, or choose \
+         another name"
     );
     Err(ApiError::new(ErrorCode::Conflict, message))
 }

@@ -49,7 +49,7 @@ pub(crate) async fn cancel(
     let VolumeRelease { owner } = body.parse().await?;
     let state = app.state().await?;
     let Some((replica, running)) = owner.replica().zip(state.move_of(&owner)) else {
-        return Err(ApiError::not_found(format!("no volumes of {owner} are moving")));
+        return Err(ApiError::not_found(format!("no volume move is in progress for {owner}")));
     };
     change(&app, &write, VolumeStep::AbortMove { replica, number: running.number, reason: MoveAbort::Cancelled }).await
 }
@@ -77,7 +77,7 @@ async fn check(app: &Arc<App>, owner: &VolumeOwner, node: &Name) -> Result<Volum
     };
     let (here, there) = futures_util::future::try_join(measure(&from), measure(node)).await?;
     if there.free <= here.size {
-        let message = format!("the volumes of {owner} take {}, and {node} has only {} free", here.size, there.free);
+        let message = format!("the volumes of {owner} need {}, but {node} has only {} free", here.size, there.free);
         return Err(ApiError::new(ErrorCode::Conflict, message));
     }
     let runs = state.placed.get(&replica).is_some();

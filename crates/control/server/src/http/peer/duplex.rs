@@ -61,7 +61,7 @@ async fn local_response(app: &Arc<App>, route: &Route, request: Request) -> Resu
     if !is_retryable(response.headers()) {
         return Ok(response);
     }
-    Err(ApiError::new(ErrorCode::Unavailable, "this server cannot open the stream; a single heartbeat gets the reason"))
+    Err(ApiError::new(ErrorCode::Unavailable, "cannot open the heartbeat stream; send a single heartbeat to get the reason"))
 }
 
 async fn leader_response(app: &Arc<App>, route: &Route, request: Request) -> Result<Response, ApiError> {

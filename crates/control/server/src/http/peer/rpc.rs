@@ -24,7 +24,7 @@ pub(crate) async fn answer(
     body: Body,
 ) -> Response {
     if !may_be_peer(&app, &extensions).await {
-        let message = "this is for the servers of the group alone, by their certificates";
+        let message = "this endpoint requires the client certificate of a cluster server";
         return ApiError::new(ErrorCode::Forbidden, message).into_response();
     }
     // Without TLS, only such a message shows that the client is a server.

@@ -51,14 +51,14 @@ impl Transport for HttpTransport {
                 let late = tokio::time::timeout(time_limit, tokio::spawn(Self::send(http, message, LINGER))).await;
                 late.ok()
                     .and_then(Result::ok)
-                    .map_or_else(|| Err("it takes too long".into()), |sent| sent.map_err(|error| chain(&error)))
+                    .map_or_else(|| Err("timed out".into()), |sent| sent.map_err(|error| chain(&error)))
             } else {
                 Self::send(http, message, time_limit).await.map_err(|error| chain(&error))
             };
             match &response {
-                Ok(_) if silence.answered(&to.name) => tracing::info!("server {} answers again", to.name),
+                Ok(_) if silence.answered(&to.name) => tracing::info!("server {} is reachable again", to.name),
                 Err(error) if silence.missed(&to.name, Instant::now()) => {
-                    tracing::warn!(error, "server {} at {} does not answer", to.name, to.api);
+                    tracing::warn!(error, "server {} at {} is unreachable", to.name, to.api);
                 }
                 _ => {}
             }

@@ -62,7 +62,7 @@ async fn mail(app: &App, email: &EmailReceiver, alert: &Alert) -> Result<(), Ext
         let value = secret(app, name).await?;
         let parts = value.text().and_then(|text| text.trim_end().split_once(':'));
         let (user, password) =
-            parts.ok_or_else(|| ExternalError::other(format!("the secret {name} is not USER:PASSWORD")))?;
+            parts.ok_or_else(|| ExternalError::other(format!("secret {name} must have the form USER:PASSWORD")))?;
         login = Some(Credentials::new(user.into(), password.into()));
     }
     let server = email.server.clone();
@@ -88,7 +88,7 @@ pub(crate) async fn run_command(
     let program =
         directories.iter().map(|directory| directory.join(name)).find(|path| !name.contains('/') && path.is_file());
     let program = program.ok_or_else(|| {
-        ExternalError::other(format!("{name} is not among the programs for this purpose on the leading server"))
+        ExternalError::other(format!("{name} is not an allowed executable for this purpose on the leader"))
     })?;
     let mut command = tokio::process::Command::new(program);
     command.args(arguments).stdin(Stdio::piped()).stdout(Stdio::null()).kill_on_drop(true);
@@ -98,5 +98,5 @@ pub(crate) async fn run_command(
         let _ = stdin.write_all(input).await;
     }
     let status = child.wait().await.map_err(ExternalError::other)?;
-    if status.success() { Ok(()) } else { Err(ExternalError::other(format!("{name} has ended with {status}"))) }
+    if status.success() { Ok(()) } else { Err(ExternalError::other(format!("{name} failed with {status}"))) }
 }

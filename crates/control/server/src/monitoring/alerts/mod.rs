@@ -112,7 +112,7 @@ pub(super) async fn ping(app: &Arc<App>) {
         if app.state().await.is_ok() {
             let sent = app.monitoring.outside.post(app, &switch, &switch.url, b"{}".to_vec()).await;
             if !is_failing && let Err(error) = &sent {
-                add_event(app, EventKind::Alert, "alerts".into(), format!("the dead man's switch fails: {error}"))
+                add_event(app, EventKind::Alert, "alerts".into(), format!("cannot ping the dead man's switch: {error}"))
                     .await;
             }
             is_failing = sent.is_err();
@@ -177,7 +177,7 @@ async fn deliver(
         let alert =
             Alert { schema: SCHEMA, at: app.clock.now(), cluster: cluster.clone(), firing: begun, resolved, text };
         if let Err(error) = send(&app, &receiver, &alert).await {
-            let message = format!("an alert by {} has failed, and is retried: {error}", describe(&receiver));
+            let message = format!("cannot deliver an alert via {}, retrying: {error}", describe(&receiver));
             tracing::warn!("{message}");
             if backoff == MIN_BACKOFF && ledger == AlertLedger::Replicated {
                 add_event(&app, EventKind::Alert, "alerts".into(), message).await;

@@ -172,7 +172,7 @@ impl Autoscaler {
             (Some(blocker), _) => blocker.to_string(),
             (None, Some(ReplicaChange { from, to, reason, .. })) if self.advised != Some(*to) => {
                 self.advised = Some(*to);
-                format!("{to} replicas are proposed instead of {from}: {reason}")
+                format!("recommends {to} replicas instead of {from}: {reason}")
             }
             (None, _) => return None,
         };

@@ -79,7 +79,7 @@ impl ScalingDecisions {
         ];
         for command in commands.into_iter().flatten() {
             if let Err(error) = app.group.propose(command).await {
-                tracing::debug!(%error, "a decision by measurements was not agreed on");
+                tracing::debug!(%error, "cannot commit an autoscaling decision");
             }
         }
     }
