@@ -175,7 +175,7 @@ fn files_and_connections_reach_replicas() {
     assert!(nowhere.code == Some(1) && nowhere.stderr.contains("/no/such"), "{nowhere:#?}");
 
     let refused = environment.run(["port-forward", "web/0", "22"]);
-    assert!(refused.code == Some(1) && refused.stderr.contains("web/0 has declared no TCP port 22"), "{refused:#?}");
+    assert!(refused.code == Some(1) && refused.stderr.contains("web/0 has no TCP port 22"), "{refused:#?}");
     let mut forward = environment.command();
     let mut forward = forward.args(["port-forward", "web", "http"]).stdout(Stdio::piped()).spawn().unwrap();
     let mut line = String::new();

@@ -268,9 +268,9 @@ fn a_secret_reaches_its_node_and_is_nowhere_else() {
     cluster.kill("s1");
     cluster.kill("n1");
     cluster.agent("n1", &["s1"], &[]);
-    wait_for("the agent", || cluster.read_log("n1").matches("taken over").count() >= 2);
+    wait_for("the agent", || cluster.read_log("n1").matches("adopted").count() >= 2);
     common::kill(&web_pid(&cluster, 0).unwrap_or(pid));
-    wait_for("the wait", || cluster.read_log("n1").contains("waits for the secret db-password"));
+    wait_for("the wait", || cluster.read_log("n1").contains("waiting for the secret db-password"));
     assert!(web_pid(&cluster, 1).is_some_and(|pid| Path::new(&format!("/proc/{pid}")).exists()));
 
     // A new server can decrypt the secrets with the backup and its key alone.

@@ -212,7 +212,7 @@ fn settings_hold_and_broken_containers_leave_the_others_alone() {
     node.says("nested", "cannot mount /site/cache: the directory at /site is read-only, and has no cache");
     node.says("etc", "cannot mount /etc as a whole");
     node.says("missing", "\"nope\": executable file not found");
-    node.says("empty", "its image names no program");
+    node.says("empty", "the image has no entrypoint or command");
     let script = "id -u; cat text /run/secrets/key; echo; ulimit -n; touch /cache/a /var/lib/data/a && ls $VOLUME_DATA
         touch /bin/a text 2>&1 | grep -c Read-only; grep NoNewPrivs /proc/self/status";
     assert_eq!(node.shell("good", script), "33\nsite\na-rare-value\n99\na\n2\nNoNewPrivs:\t1\n");

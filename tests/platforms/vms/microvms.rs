@@ -106,7 +106,7 @@ fn guests_that_do_not_boot_say_why_and_those_from_a_snapshot_differ() {
     node.declare(FAILURES);
     node.apply(&[]);
     node.says("garbage", "the virtual machine has failed: qemu");
-    node.says("panic", "the guest's kernel has panicked: VFS: Unable to mount root");
+    node.says("panic", "guest kernel panic: VFS: Unable to mount root");
     node.says("silent", "the guest is not ready after 1s (\"never\" on its console)");
     node.says("missing", "cannot execute nope");
     let lines = |replica: &str| {

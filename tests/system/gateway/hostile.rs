@@ -65,7 +65,7 @@ try: held[0].recv(1)
 except ConnectionResetError: pass"#;
     assert!(std::process::Command::new("python3").args(["-c", flood, &gateway.at("http")]).status().unwrap().success());
     assert_eq!(talk(&mut bystander, "still here\n", "\n"), "STILL HERE\n");
-    wait_for("the warning", || environment.ok(["logs", "public"]).contains("are cut off, such as 127.8.8.9"));
+    wait_for("the warning", || environment.ok(["logs", "public"]).contains("use the most, such as 127.8.8.9"));
     drop(bystander);
     cluster.stop();
 }

@@ -92,7 +92,7 @@ fn answers_of_its_own(gateway: &Entrance) {
     assert!(moved.status == 301 && moved.head.contains("location: https://a.test/x?y"), "{moved:?}");
     let page = gateway.curl("http://off.test/", &[]);
     assert!(page.status == 503 && page.head.contains("text/html") && page.body == "<h1>Back soon</h1>", "{page:?}");
-    assert_eq!(gateway.curl("http://off.test/bare", &[]).body, "the service cannot be reached\n");
+    assert_eq!(gateway.curl("http://off.test/bare", &[]).body, "upstream unreachable\n");
     assert_eq!(gateway.curl("http://other.test/robots.txt", &[]).body, "Disallow: /");
     assert_eq!(gateway.curl("http://other.test/", &[]).status, 404);
     let head = gateway.curl("https://other.test/robots.txt", &["-kI", "--http2", "-w", "%{exitcode}"]);

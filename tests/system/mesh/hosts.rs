@@ -208,7 +208,7 @@ fn containers_on_a_bridge_are_known_and_kept_apart() {
     };
     let by_name = "$(busybox nslookup -type=a $API_HOST | busybox grep -o '24[4-7][0-9.]*$')";
     wait_for("an allowed call", || call("web/0", by_name).contains("served"));
-    wait_for("a refused call", || call("other/0", by_name).contains("no rule of the mesh allows"));
+    wait_for("a refused call", || call("other/0", by_name).contains("no mesh rule allows"));
     let container = config(&cluster, "n1")["local"]["api"]["containers"][0].as_str().unwrap().to_owned();
     assert_eq!([container, Hosts::address(1).to_string()].map(|address| call("other/0", &address)), ["", ""]);
 

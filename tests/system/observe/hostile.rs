@@ -51,7 +51,7 @@ for kind in ["large", "endless", "many", "page", "fickle"]:
     let cluster = DevCluster::start(&environment, &environment.write("icefield.star", &starlark), None);
     let problems = [
         ("large", "more than 4 MiB"),
-        ("endless", "not complete after 3 s"),
+        ("endless", "timed out after 3 s"),
         ("many", "more than 20000 series"),
         ("page", "line 1"),
         ("fickle", "no histogram http_request_duration_seconds"),

@@ -82,7 +82,7 @@ fn a_service_runs_only_where_the_time_is_good() {
     // Neither a new agent nor a new chrony is a reason to move.
     cluster.terminate("n1");
     cluster.agent("n1", &["s1"], &["--chrony", &one.to_string(), "--clockbound", "/dev/null/shm0"]);
-    wait_for("the new agent's first bound", || cluster.read_log("n1").contains("the clock's bound is not published"));
+    wait_for("the new agent's first bound", || cluster.read_log("n1").contains("cannot publish the clock error bound"));
     drop(chrony);
     until_listed(&cluster.environment, "n1", &["no chrony", " 100ms"]);
     // A node has this file from chrony's last run. Without it, the first bound would grow by a second in each second.

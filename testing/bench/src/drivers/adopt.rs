@@ -110,7 +110,7 @@ fn time_takeover(node: &Node, replicas: usize) -> Result<Duration, Failure> {
 }
 
 fn takeovers(log: &Path) -> Result<usize, Failure> {
-    Ok(fs::read_to_string(log)?.matches("taken over").count())
+    Ok(fs::read_to_string(log)?.matches("adopted").count())
 }
 
 /// Returns the time from the machine's boot until the start of a process, rounded down to 10 ms.

@@ -132,7 +132,7 @@ fn begin(model: &Model, letter: char) -> Attempt {
 }
 
 fn confirm(model: &mut Model, attempt: &mut Attempt, well: bool) {
-    let answer = || if well { Ok(true) } else { Err("no server answers".to_owned()) };
+    let answer = || if well { Ok(true) } else { Err("no server is reachable".to_owned()) };
     attempt.on_health(answer(), &model.state(), &model.clock());
     model.uptime += 10_000;
     attempt.on_health(answer(), &model.state(), &model.clock());
@@ -154,12 +154,12 @@ fn what_is_not_confirmed_in_time_is_gone_back_from() {
     let mut model = Model::new();
     let mut attempt = begin(&model, 'b');
     run(&mut model, &mut attempt, |_| false);
-    attempt.on_health(Err("no server answers".into()), &model.state(), &model.clock());
+    attempt.on_health(Err("no server is reachable".into()), &model.state(), &model.clock());
     assert_eq!(attempt.step, Step::Confirm, "it has time yet");
     confirm(&mut model, &mut attempt, false);
     run(&mut model, &mut attempt, |_| false);
     assert!(attempt.step == Step::RolledBack && model.is_fully_active('a'));
-    assert_eq!(attempt.reason, "not confirmed within 10s: no server answers");
+    assert_eq!(attempt.reason, "not confirmed within 10s: no server is reachable");
     assert_eq!(model.profile.unwrap().number, Some(1), "the generation before, by its own number");
 }
 
@@ -210,7 +210,7 @@ fn a_machine_that_comes_back_with_the_old_system_goes_back_without_another_resta
     let boots = model.boots;
     run(&mut model, &mut attempt, |_| false);
     assert!(attempt.step == Step::RolledBack && model.is_fully_active('a') && model.boots == boots, "{attempt:?}");
-    assert!(attempt.reason.starts_with("the machine came back with aaaaaaaa-"), "{}", attempt.reason);
+    assert!(attempt.reason.starts_with("the machine booted into aaaaaaaa-"), "{}", attempt.reason);
 }
 
 #[test]
@@ -225,7 +225,7 @@ fn a_system_that_keeps_ending_its_machine_is_gone_back_from() {
     }
     run(&mut model, &mut attempt, |_| false);
     assert!(attempt.step == Step::RolledBack && model.is_fully_active('a'));
-    assert_eq!(attempt.reason, "the machine was restarted 3 times before it was confirmed");
+    assert_eq!(attempt.reason, "the machine rebooted 3 times before the system was confirmed");
 }
 
 #[test]

@@ -148,7 +148,7 @@ mod tests {
             peer_problems: vec!["n2: bad".into()],
         });
         assert!(closures.missing_reason(&unit, "x86_64-linux").unwrap().ends_with("cannot be fetched: no such cache"));
-        assert_eq!(closures.peer_problems().collect::<Vec<_>>(), ["another node was passed over: n2: bad"]);
+        assert_eq!(closures.peer_problems().collect::<Vec<_>>(), ["skipped a peer: n2: bad"]);
         closures.record(FetchedClosure { path: path("web"), result: Ok(()), peer_problems: Vec::new() });
         assert_eq!(closures.missing_reason(&unit, "x86_64-linux"), None);
         // It was not built for this system. The driver reports that.

@@ -276,11 +276,11 @@ mod tests {
         let bytes =
             unit(&[("app", templated("{{ secrets.key }}")), ("key", FileContent::Secret { secret: name("key") })]);
         let error = rendered(&bytes, directory.path(), b"hunter2\xff").err().unwrap();
-        assert!(error.contains("the secret key is no text") && !error.contains("hunter2"), "{error}");
+        assert!(error.contains("cannot use the secret key in a template: it is not UTF-8 text") && !error.contains("hunter2"), "{error}");
         let alone = unit(&[("key", FileContent::Secret { secret: name("key") })]);
         assert!(rendered(&alone, directory.path(), b"hunter2\xff").is_ok(), "a file of its own takes any bytes");
         let wrong = unit(&[("app", templated("\n{{ secrets.key | int }}"))]);
         let error = rendered(&wrong, directory.path(), b"hunter2").err().unwrap();
-        assert!(error.starts_with("the file app cannot be made: line 2: ") && !error.contains("hunter2"), "{error}");
+        assert!(error.starts_with("cannot render the file app: line 2: ") && !error.contains("hunter2"), "{error}");
     }
 }

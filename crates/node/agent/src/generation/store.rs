@@ -175,7 +175,7 @@ mod tests {
         let path = DataDir::new(directory.path()).generation();
         let (mut store, _) = GenerationStore::open(path.clone(), name("n1"));
         assert_eq!(store.offer(generation(1_000, "a")).unwrap(), Offer::Accepted);
-        assert!(refused(store.offer(generation(3, "b")).unwrap()).contains("already taken up generation 1000"));
+        assert!(refused(store.offer(generation(3, "b")).unwrap()).contains("already applied generation 1000"));
         accept_any_generation(directory.path()).unwrap();
         let (mut store, problem) = GenerationStore::open(path, name("n1"));
         assert!(problem.is_none() && store.newest().is_some(), "what runs goes on");
@@ -200,9 +200,9 @@ mod tests {
         assert_eq!(store.offer(generation(5, "a")).unwrap(), Offer::Known);
         for mut store in [store, open().0] {
             let older = refused(store.offer(generation(4, "b")).unwrap());
-            assert_eq!(older, "generation 4 is refused: this node has already taken up generation 5");
+            assert_eq!(older, "generation 4 rejected: this node has already applied generation 5");
             let other = refused(store.offer(generation(5, "b")).unwrap());
-            assert_eq!(other, "generation 5 is refused: this node has another one of that number");
+            assert_eq!(other, "generation 5 rejected: this node has a different generation with that number");
             assert_eq!(store.newest(), Some(&generation(5, "a")));
         }
         assert_eq!(open().0.offer(generation(6, "b")).unwrap(), Offer::Accepted);
@@ -234,7 +234,7 @@ mod tests {
             Generation::new(GenerationNumber::new(9), plan)
         };
         assert!(refused(store.offer(changed(&|plan| plan.node = name("n2"))).unwrap()).contains("for the node n2"));
-        assert!(refused(store.offer(changed(&|plan| plan.schema = 99)).unwrap()).contains("its schema is 99"));
+        assert!(refused(store.offer(changed(&|plan| plan.schema = 99)).unwrap()).contains("it has schema 99"));
         let unknown = changed(&|plan| {
             let replica = PlannedReplica {
                 revision: Revision::of("unknown"),
@@ -246,7 +246,7 @@ mod tests {
             };
             plan.replicas.insert("web/0".parse().unwrap(), replica);
         });
-        assert!(refused(store.offer(unknown).unwrap()).contains("what web/0 is to run"));
+        assert!(refused(store.offer(unknown).unwrap()).contains("no unit for web/0"));
         let forged = Generation { config: generation(9, "b").config, ..generation(9, "a") };
         assert!(refused(store.offer(forged).unwrap()).contains("hash"));
         store.offer(generation(1, "a")).unwrap();
@@ -260,7 +260,7 @@ mod tests {
         let path = directory.path().join("generation.json");
         std::fs::write(&path, b"{\"number\": 5, \xff").unwrap();
         let (mut store, problem) = GenerationStore::open(path.clone(), name("n1"));
-        assert!(problem.unwrap().contains("does not hold what it should"));
+        assert!(problem.unwrap().contains("is corrupt"));
         assert_eq!(store.offer(generation(2, "a")).unwrap(), Offer::Accepted);
         let text =
             std::fs::read_to_string(&path).unwrap().replace("\"number\": 2", "\"number\": 2, \"address\": \"b\"");

@@ -220,14 +220,14 @@ mod tests {
     #[tokio::test]
     async fn what_is_not_http_is_bad() {
         for junk in [b"" as &[u8], b"HTTP/1.1", b"\xff\x00\x80\n", b"SSH-2.0-OpenSSH\r\n", b"HTTP/1.1 -1 x\r\n"] {
-            assert_eq!(asked(junk).await, Err("GET /health: the answer is not HTTP".into()), "{junk:?}");
+            assert_eq!(asked(junk).await, Err("GET /health: the response is not HTTP".into()), "{junk:?}");
         }
     }
 
     #[tokio::test]
     async fn provisional_answers_without_end_are_not_read_for_ever() {
         let endless = b"HTTP/1.1 100 Continue\r\n\r\n".repeat(100_000);
-        assert_eq!(asked(&endless).await, Err("GET /health: the answer is not HTTP".into()));
+        assert_eq!(asked(&endless).await, Err("GET /health: the response is not HTTP".into()));
     }
 
     #[tokio::test]

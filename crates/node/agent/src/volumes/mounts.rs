@@ -228,9 +228,9 @@ mod tests {
         let missing = |mount: Mount| mounter.commands(&mount).unwrap_err().to_string();
         assert_eq!(
             missing(nfs(directory.path())),
-            "this node has no program mount.nfs; install the package nfs-common"
+            "mount.nfs not found on this node; install the package nfs-common"
         );
-        assert_eq!(missing(rbd(directory.path())), "this node has no program rbd; install the package ceph-common");
+        assert_eq!(missing(rbd(directory.path())), "rbd not found on this node; install the package ceph-common");
     }
 
     #[tokio::test]

@@ -65,7 +65,7 @@ async fn an_end_without_an_agent_is_told_later() {
     let report = fixture.report("web/0", |report| report.pid.is_some_and(|now| now != pid)).await;
     assert_eq!(report.restarts, 1);
     let message = report.message.unwrap();
-    assert_eq!(message, "restarted after: exited with status 7, while no agent was there");
+    assert_eq!(message, "restarted after: exited with status 7, while the agent was down");
 }
 
 async fn what_changed_meanwhile_is_made_true() {
@@ -99,7 +99,7 @@ async fn a_killed_supervisor_takes_its_program_along() {
     assert!(runs(supervisor) && runs(pid));
     signal(supervisor, "KILL");
     let report = fixture.report("web/0", |report| report.restarts == 1 && report.pid.is_some()).await;
-    assert_eq!(report.message.as_deref(), Some("restarted after: its supervisor was killed, and the program too"));
+    assert_eq!(report.message.as_deref(), Some("restarted after: its supervisor was killed, and the process with it"));
     assert!(!runs(pid) && !runs(child), "left over: {} {}", runs(pid), runs(child));
 }
 

@@ -28,7 +28,7 @@ async fn an_older_generation_is_refused() {
     let pid = fixture.healthy("web/0").await;
     for restarted in [false, true] {
         fixture.want(3, &[]);
-        let expected = "generation 3 is refused: this node has already taken up generation 5";
+        let expected = "generation 3 rejected: this node has already applied generation 5";
         let beat =
             fixture.cluster.heartbeat(|beat| beat.message.as_ref().is_some_and(|text| text.contains(expected))).await;
         assert_eq!(beat.generation.get(), 5);

@@ -104,7 +104,7 @@ async fn a_slow_check_is_killed_with_all_that_it_started() {
     fixture.want(1, &[("web/0", &unit)]);
     let started = number_in(&pid).await;
     let slow = fixture.report("web/0", |report| report.message.is_some()).await;
-    assert_eq!(slow.message.as_deref(), Some("sh took longer than 1000 ms"));
+    assert_eq!(slow.message.as_deref(), Some("sh timed out after 1000 ms"));
     until("what the check started is killed", || !runs(started)).await;
 }
 

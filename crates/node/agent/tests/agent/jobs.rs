@@ -55,7 +55,7 @@ async fn the_next_agent_tells_of_an_end_that_none_has_seen() {
     until("it has ended", || fixture.replica_path("move/0", "exit.json").exists()).await;
     fixture.start().await;
     let report = fixture.report("move/0", |report| report.state == ReplicaState::Completed).await;
-    assert_eq!(report.message.as_deref(), Some("exited with status 0, while no agent was there"));
+    assert_eq!(report.message.as_deref(), Some("exited with status 0, while the agent was down"));
     assert_eq!(lines(&starts), 1);
 }
 

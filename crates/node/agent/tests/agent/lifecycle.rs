@@ -143,7 +143,7 @@ async fn a_missing_program_is_named_and_tried_again() {
     fixture.want(1, &[("web/0", &exec(&[program.to_str().unwrap()])), ("web/1", &exec(&["python4"]))]);
     let missing = fixture.report("web/1", |report| report.state == ReplicaState::Failed).await;
     let message = missing.message.unwrap();
-    assert!(message.starts_with("python4: no such program in PATH ("), "{message}");
+    assert!(message.starts_with("python4: executable not found in PATH ("), "{message}");
     fixture.report("web/0", |report| report.state == ReplicaState::Failed).await;
     write_script(&program, "#!/bin/sh\nsleep 1000\n");
     fixture.healthy("web/0").await;
@@ -157,7 +157,7 @@ async fn a_unit_without_driver_is_refused_once() {
     let refused = fixture.report("web/0", |report| report.state == ReplicaState::Failed).await;
     assert_eq!(
         refused.message.as_deref(),
-        Some("this agent has no nixos driver; for that it needs root, Nix and Podman")
+        Some("this agent has no nixos driver, which needs root, Nix and Podman")
     );
     tokio::time::sleep(Duration::from_millis(400)).await;
     fixture.cluster.forget();

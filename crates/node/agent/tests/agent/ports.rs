@@ -43,7 +43,7 @@ async fn a_port_that_is_in_use_is_named() {
     fixture.want_with_ports(1, &[("web/0", &unit, &[("http", port)])]);
     let failed = fixture.report("web/0", |report| report.state == ReplicaState::Failed).await;
     let own = std::fs::read_to_string("/proc/self/comm").unwrap();
-    let user = format!("{} (process {})", own.trim(), std::process::id());
+    let user = format!("{} (PID {})", own.trim(), std::process::id());
     assert_eq!(failed.message, Some(format!("port {port} is in use by {user}").into()));
     fixture.cluster.heartbeat(|beat| beat.foreign_ports.contains(&port)).await;
     drop(listener);
@@ -64,7 +64,7 @@ async fn a_replica_waits_for_the_port_of_one_that_is_stopping() {
     until("it has the port", || std::net::TcpStream::connect(("127.0.0.1", port)).is_ok()).await;
     fixture.want_with_ports(2, &[("web/2", &new, &[("http", port)])]);
     let waiting = fixture.report("web/2", |report| report.message.is_some()).await;
-    assert_eq!(waiting.message, Some(format!("waits for port {port}, until api/2 has stopped").into()));
+    assert_eq!(waiting.message, Some(format!("waiting for port {port}, until api/2 has stopped").into()));
     signal(stopping, "KILL");
     let report = fixture.report("web/2", |report| report.state == ReplicaState::Healthy).await;
     assert_eq!(report.restarts, 0);

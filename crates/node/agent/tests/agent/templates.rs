@@ -35,7 +35,7 @@ async fn a_template_that_takes_too_much_keeps_its_own_replica_from_starting_only
     for (replica, expected) in [("web/0", "more than 64 MiB of memory"), ("slow/0", "longer than 5 s")] {
         let failed = fixture.report(replica, |report| report.state == ReplicaState::Failed).await;
         let message = failed.message.unwrap();
-        assert!(message.contains("the file app.conf cannot be made") && message.contains(expected), "{message}");
+        assert!(message.contains("cannot render the file app.conf") && message.contains(expected), "{message}");
     }
     // A corrected template is accepted.
     fixture.want(2, &[("web/0", &with_template(sleep(), "{{ index }}"))]);

@@ -120,7 +120,7 @@ async fn a_program_that_goes_into_the_background_is_told_to_stay() {
     let fixture = Fixture::running().await;
     fixture.want(1, &[("web/0", &sh("setsid sleep 1000 & sleep 0.3"))]);
     let failed = fixture.report("web/0", |report| report.state == ReplicaState::Failed).await;
-    let message = "exited with status 0, but left sleep running in the background, which was ended, too: have it stay in the \
+    let message = "exited with status 0, but left sleep running in the background, which was also stopped: run it in the \
                    foreground";
     assert_eq!(failed.message.as_deref(), Some(message));
 }

@@ -69,6 +69,6 @@ async fn a_mount_that_cannot_be_made_says_what_is_missing() {
     let report = fixture.report("db/0", |report| report.state == ReplicaState::Failed).await;
     let message = report.message.unwrap();
     // If Ceph's programs are installed, they find no cluster.
-    let expected = ["this node has no program rbd; install the package ceph-common", "rbd map"];
+    let expected = ["rbd not found on this node; install the package ceph-common", "rbd map"];
     assert!(expected.iter().any(|part| message.contains(part)), "{message}");
 }

@@ -259,7 +259,7 @@ mod tests {
     #[test]
     fn a_closed_directory_is_told_before_a_program_fails_by_it() {
         let refused = account_below(0o700, own(&["root"]), None).unwrap_err();
-        assert!(refused.retry && refused.message.contains("open it (chmod o+x /"), "{refused:?}");
+        assert!(refused.retry && refused.message.contains("run `chmod o+x /"), "{refused:?}");
         assert!(account_below(0o700, own(&["root"]), Some("root")).unwrap().unwrap().is_root());
         assert_eq!(account_below(0o700, ServiceUsers::Named, None), Ok(None));
     }
@@ -273,7 +273,7 @@ mod tests {
         let refused = account(own(&["1234"]), Some("root")).unwrap_err();
         assert!(!refused.retry && refused.message.ends_with("start its agent with --allow-user root"), "{refused:?}");
         assert!(account(own(&["70007"]), Some("70007")).is_err(), "that is another service's");
-        assert!(account(own(&["no-such"]), Some("no-such")).unwrap_err().message.contains("has no user no-such"));
+        assert!(account(own(&["no-such"]), Some("no-such")).unwrap_err().message.contains("user no-such not found"));
     }
 
     #[test]

@@ -101,7 +101,7 @@ mod tests {
         assert_eq!(granted(70_001, &settings, &postgres), Ok((Some(110), vec![5, 109])), "any service may be postgres");
         let own = granted(70_001, &in_groups(&["70007"]), &[Privilege::Group(group("70007"))]);
         assert!(own.is_err(), "that is another service's");
-        assert!(granted(70_001, &in_groups(&["none"]), &[]).unwrap_err().contains("has no group none"));
+        assert!(granted(70_001, &in_groups(&["none"]), &[]).unwrap_err().contains("group none not found"));
     }
 
     #[test]

@@ -141,7 +141,7 @@ mod tests {
             of(&mut uids, service)
         };
         assert_eq!(BTreeSet::from(["a", "b"].map(|service| start(service).unwrap())), BTreeSet::from([70_000, 70_001]));
-        assert!(start("c").unwrap_err().contains("all users for services are taken"));
+        assert!(start("c").unwrap_err().contains("no service UIDs are left"));
     }
 
     mod system {

@@ -175,7 +175,7 @@ mod tests {
         let dirs = DataDir::new(root.path());
         assert!(!is_in_memory(root.path()), "the sources are on a disk");
         let refused = open_within(&dirs, &["/proc"], false).unwrap_err().to_string();
-        assert!(refused.starts_with("no secret is written to a disk"), "{refused}");
+        assert!(refused.starts_with("secrets are never written to disk"), "{refused}");
         assert!(fs::symlink_metadata(dirs.private()).is_err());
         open_within(&dirs, &["/proc"], true).unwrap();
         assert_eq!(fs::metadata(dirs.private()).unwrap().permissions().mode() & 0o777, 0o700);

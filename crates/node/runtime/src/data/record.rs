@@ -73,7 +73,7 @@ mod tests {
         assert_eq!(read::<Vec<u32>>(&path).unwrap(), Some(vec![1, 2]));
         std::fs::write(&path, b"\xff\x00 junk").unwrap();
         let error = read::<Vec<u32>>(&path).unwrap_err().to_string();
-        assert!(error.contains("a.json does not hold what it should"), "{error}");
+        assert!(error.contains("a.json is corrupt"), "{error}");
         delete(&path).unwrap();
         delete(&path).unwrap();
         assert!(!path.exists());

@@ -60,7 +60,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let file = directory.path().join("run.sh");
         let find = || find_executable("./run.sh", "/bin", directory.path());
-        assert!(find().unwrap_err().to_string().contains("there is no file"));
+        assert!(find().unwrap_err().to_string().contains("no such file"));
         std::fs::write(&file, "#!/bin/sh\n").unwrap();
         assert!(find().unwrap_err().to_string().contains("is not executable"));
         std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o755)).unwrap();

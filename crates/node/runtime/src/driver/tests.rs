@@ -68,7 +68,7 @@ fn a_command_is_expanded_and_found() {
 
 #[test]
 fn what_cannot_run_is_said() {
-    assert_eq!(exec(&["python4"]).unwrap_err(), StartError::retryable("python4: no such program in PATH (/bin)"));
+    assert_eq!(exec(&["python4"]).unwrap_err(), StartError::retryable("python4: executable not found in PATH (/bin)"));
     assert_eq!(exec(&["sh", "$NOPE"]).unwrap_err(), StartError::permanent("its command: unknown variable $NOPE"));
     let mut bare = host(Path::new("/nowhere"));
     bare.tool_path = "/nowhere".into();
@@ -94,7 +94,7 @@ fn a_program_comes_from_its_closure_first() {
     assert_eq!(build_spec(&["share/tool"], "x86_64-linux").unwrap().program, at("share/tool"));
     assert_eq!(build_spec(&["ls"], "x86_64-linux").unwrap().program, Path::new("/bin/ls"));
     let missing = build_spec(&["web"], "x86_64-linux").unwrap_err();
-    assert!(missing.retry && missing.message.contains("no such program"), "{missing:?}");
+    assert!(missing.retry && missing.message.contains("executable not found"), "{missing:?}");
     let other = build_spec(&["sh"], "aarch64-linux").unwrap_err();
     assert_eq!(other.message, "it was not built for aarch64-linux; `icefield apply FILE` builds it");
 }

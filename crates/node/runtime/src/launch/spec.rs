@@ -364,12 +364,12 @@ mod tests {
         assert_eq!(words(Outcome::Exited { code: 3, left: None }), "exited with status 3");
         assert_eq!(
             words(Outcome::Exited { code: 0, left: Some("nginx".into()) }),
-            "exited with status 0, but left nginx running in the background, which was ended, too: have it stay in the \
+            "exited with status 0, but left nginx running in the background, which was also stopped: run it in the \
              foreground with -g 'daemon off;'"
         );
         assert_eq!(words(Outcome::Signalled { signal: 9 }), "killed by SIGKILL");
         assert_eq!(words(Outcome::Signalled { signal: 40 }), "killed by signal 40");
         let limit = Bytes::new(64 << 20);
-        assert_eq!(words(Outcome::OutOfMemory { limit }), "killed: out of memory (limit 64MiB)");
+        assert_eq!(words(Outcome::OutOfMemory { limit }), "OOM-killed: out of memory (limit 64MiB)");
     }
 }

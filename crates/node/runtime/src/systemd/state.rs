@@ -138,12 +138,12 @@ mod tests {
         assert_eq!(ended("signal", 2, 9), "killed by SIGKILL");
         assert_eq!(ended("success", 2, 15), "killed by SIGTERM");
         assert_eq!(ended("core-dump", 3, 11), "killed by SIGSEGV");
-        assert_eq!(ended("oom-kill", 2, 9), "killed: out of memory (limit 64MiB)");
+        assert_eq!(ended("oom-kill", 2, 9), "OOM-killed: out of memory (limit 64MiB)");
         assert_eq!(ended("exit-code", 1, 203), "systemd cannot execute the command");
         assert!(ended("exit-code", 1, 217).contains("status 217"));
         assert_eq!(
             words("LoadState=bad-setting\nLoadError=\nActiveState=inactive"),
-            "systemd cannot load it: bad-setting"
+            "systemd cannot load the unit: bad-setting"
         );
         let inactive =
             "LoadState=loaded\nActiveState=inactive\nResult=success\nConditionResult=no\nConditionTimestampMonotonic=";

@@ -221,7 +221,7 @@ async fn whatever_fails_or_hangs_the_system_before_stays() {
         running.ask(PlannedSystem { confirm: Millis::new(1_000), ..host.desired("v2", 1) });
         let report = running.until(true, is_final).await;
         assert_eq!(report.state, end, "{step} {how}: {}", report.message);
-        let expected = if how == "hang" { "took longer than" } else { "goes wrong, as it was told to" };
+        let expected = if how == "hang" { "timed out after" } else { "goes wrong, as it was told to" };
         assert!(report.message.contains(expected), "{step} {how}: {}", report.message);
         host.assert_fully_active("v1");
         // A failed system is tried again only if somebody asks again.
@@ -245,7 +245,7 @@ async fn a_node_that_loses_the_servers_goes_back_by_itself_also_after_its_agent_
     running.ask(host.desired("v2", 1));
     let report = running.until(false, is_final).await;
     assert_eq!(report.state, SystemState::RolledBack);
-    assert_eq!(report.message, "not confirmed within 4s: no server answers");
+    assert_eq!(report.message, "not confirmed within 4s: no server is reachable");
     host.assert_fully_active("v1");
 }
 
@@ -258,7 +258,7 @@ async fn a_node_whose_replicas_or_health_fail_goes_back() {
     running.input.send_modify(|input| input.healthy.clear());
     let report = running.until(true, is_final).await;
     assert_eq!(report.state, SystemState::RolledBack);
-    assert!(report.message.ends_with("web/0 does not do well, and did before"), "{}", report.message);
+    assert!(report.message.ends_with("web/0 is no longer healthy"), "{}", report.message);
     let probe = Probe::Exec { command: ["sh", "-c", "echo no clock >&2; exit 3"].map(str::to_owned).to_vec() };
     let health = Health {
         probe,
@@ -363,7 +363,7 @@ async fn drift_is_told_and_what_is_ours_is_put_right() {
     };
     switch("v1");
     let report = running.until(true, |report| !report.drift.is_empty()).await;
-    assert!(report.drift[0].ends_with("-nixos-system-v1 ran instead; switched back"), "{:?}", report.drift);
+    assert!(report.drift[0].ends_with("-nixos-system-v1 was running instead; switched back"), "{:?}", report.drift);
     host.assert_fully_active("v2");
     // If a person sets the profile, that is a decision, which the agent respects.
     let set = Command::new("nix-env")
@@ -372,7 +372,7 @@ async fn drift_is_told_and_what_is_ours_is_put_right() {
         .status();
     assert!(set.unwrap().success());
     switch("v1");
-    let someone = |report: &SystemReport| report.drift.iter().any(|drift| drift.starts_with("someone has set"));
+    let someone = |report: &SystemReport| report.drift.iter().any(|drift| drift.starts_with("the system profile was manually set"));
     running.until(true, someone).await;
     assert_eq!(resolve_link(&host.path("run/current-system")), host.system("v1"));
 }

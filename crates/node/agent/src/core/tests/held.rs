@@ -3,7 +3,7 @@
 use super::*;
 
 fn hold(world: &mut World, is_held: bool) {
-    let held = is_held.then(|| ("web/0".parse().unwrap(), "waits for a copy".to_owned()));
+    let held = is_held.then(|| ("web/0".parse().unwrap(), "waiting for a copy".to_owned()));
     world.state.set_held(held.into_iter().collect());
 }
 
@@ -20,7 +20,7 @@ fn a_held_replica_ends_and_starts_again_when_it_is_let_go() {
     world.on_event("web/0", ended("exit status 0"));
     assert!(world.state.is_quiesced(&id));
     assert_eq!((world.act(), world.due()), (vec![], None), "the agent sleeps meanwhile");
-    assert_eq!(world.report(), "starting 0: waits for a copy");
+    assert_eq!(world.report(), "starting 0: waiting for a copy");
     hold(&mut world, false);
     assert_eq!(world.act(), ["start web/0"]);
 }

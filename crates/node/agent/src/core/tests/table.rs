@@ -45,7 +45,7 @@ fn what_has_used_its_attempts_stays_down_until_something_else_is_wanted() {
     }
     world.on_event("web/0", ended("exited with status 1"));
     assert_eq!((world.act(), world.due()), (vec![], None));
-    let why = "exited with status 1; it has failed 3 times in a row, and is not restarted any more";
+    let why = "exited with status 1; restart limit reached after 3 consecutive failures";
     assert_eq!(world.report(), format!("failed 3: {why}"));
     world.plan = Some(plan(&[("web/0", &Unit { restart: policy, ..unit(2, None) })]));
     assert_eq!(world.act(), ["start web/0"]);
@@ -57,14 +57,14 @@ fn what_is_never_restarted_is_not_by_the_next_agent_either() {
     let mut world = World::new(plan(&[("web/0", &once)]));
     let incarnation = incarnation(&once);
     let exit = Exit { code: Some(0), took: Millis::default() };
-    let how = "exited with status 0, while no agent was there".into();
+    let how = "exited with status 0, while the agent was down".into();
     world.state.adopt(
         "web/0".parse().unwrap(),
         InitialState::Ended { incarnation, restarts: 0, failures: 0, how, exit, once: false },
         world.now,
     );
     assert_eq!((world.act(), world.due()), (vec![], None));
-    assert!(world.report().ends_with("while no agent was there; it is never restarted"), "{}", world.report());
+    assert!(world.report().ends_with("while the agent was down; restarts are disabled"), "{}", world.report());
 }
 
 #[test]
@@ -200,8 +200,8 @@ fn another_address_is_another_incarnation() {
 fn what_cannot_be_started_is_tried_again_or_not() {
     let mut world = World::new(plan(&[("web/0", &unit(1, None))]));
     world.act();
-    world.on_event("web/0", Event::NotStarted { message: "no such program".into(), retry: true });
-    assert_eq!((world.report().as_str(), world.due()), ("failed 0: no such program", Some(100)));
+    world.on_event("web/0", Event::NotStarted { message: "executable not found".into(), retry: true });
+    assert_eq!((world.report().as_str(), world.due()), ("failed 0: executable not found", Some(100)));
     assert_eq!(world.at(100), ["start web/0"]);
     world.on_event("web/0", Event::NotStarted { message: "no such driver".into(), retry: false });
     assert_eq!((world.report().as_str(), world.due()), ("failed 0: no such driver", None));
@@ -314,19 +314,19 @@ fn what_is_held_back_is_not_started_and_says_what_it_waits_for() {
     let held = |world: &mut World, why: &[(&str, &str)]| {
         world.state.set_waiting(why.iter().map(|(id, why)| (id.parse().unwrap(), (*why).to_owned())).collect());
     };
-    held(&mut world, &[("web/0", "waits for the secret db")]);
+    held(&mut world, &[("web/0", "waiting for the secret db")]);
     assert_eq!(world.act(), [""; 0]);
     assert_eq!(world.due(), None, "time alone changes nothing");
-    assert_eq!(world.report(), "starting 0: waits for the secret db");
+    assert_eq!(world.report(), "starting 0: waiting for the secret db");
     held(&mut world, &[]);
     assert_eq!(world.act(), ["start web/0"]);
     world.on_event("web/0", started());
     // The running process is not replaced by a revision that cannot be started yet.
     let next = super::unit(2, None);
     world.plan = Some(plan(&[("web/0", &next)]));
-    held(&mut world, &[("web/0", "waits for the secret db")]);
+    held(&mut world, &[("web/0", "waiting for the secret db")]);
     assert_eq!(world.act(), [""; 0]);
-    assert_eq!(world.report(), "running 0: waits for the secret db");
+    assert_eq!(world.report(), "running 0: waiting for the secret db");
     world.on_event("web/0", ended("exited with status 1"));
     assert_eq!(world.act(), [""; 0]);
     held(&mut world, &[]);

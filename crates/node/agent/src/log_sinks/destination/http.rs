@@ -173,7 +173,7 @@ mod tests {
         let sink = HttpSink { request_timeout: Duration::from_millis(200), ..sink(url.clone()) };
         match sink.send(&[]).await {
             Err(SendError::Failed(failure)) => {
-                assert_eq!(failure.reason, format!("{url}/v1/logs does not answer in time"))
+                assert_eq!(failure.reason, format!("request to {url}/v1/logs timed out"))
             }
             other => panic!("{other:?}"),
         }

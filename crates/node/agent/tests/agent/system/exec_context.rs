@@ -111,7 +111,7 @@ async fn a_limit_above_that_of_the_agent_is_refused() {
     unit.process = process(json!({"limits": {"nofile": 4_000_000_000_u32}}));
     fixture.want(1, &[("web/0", &unit)]);
     let message = fixture.report("web/0", |report| report.message.is_some()).await.message.unwrap();
-    assert!(message.contains("the limit nofile = 4000000000 is higher than"), "{message}");
+    assert!(message.contains("the limit nofile = 4000000000 exceeds"), "{message}");
 }
 
 async fn what_only_root_can_give_is_told_of() {

@@ -36,7 +36,7 @@ async fn a_replica_that_takes_too_much_memory_is_killed_and_told_so() {
     unit.memory = Bytes::new(32 << 20);
     fixture.want(1, &[("web/0", &unit)]);
     let killed = fixture.report("web/0", |report| report.state == ReplicaState::Failed).await;
-    assert_eq!(killed.message.as_deref(), Some("killed: out of memory (limit 32MiB)"));
+    assert_eq!(killed.message.as_deref(), Some("OOM-killed: out of memory (limit 32MiB)"));
 }
 
 async fn one_killed_process_among_several_is_told() {
@@ -48,12 +48,12 @@ async fn one_killed_process_among_several_is_told() {
     let message = reported.message.as_deref().unwrap();
     if std::path::Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
         // With version 2, the kernel kills the whole replica.
-        return assert_eq!(message, "killed: out of memory (limit 32MiB)");
+        return assert_eq!(message, "OOM-killed: out of memory (limit 32MiB)");
     }
     assert_eq!((reported.state, reported.oom_kills, reported.restarts), (ReplicaState::Healthy, 1, 0), "{message}");
-    let rest = " was killed: out of memory (limit 32MiB); declare more memory";
+    let rest = " was OOM-killed: out of memory (limit 32MiB); raise the memory limit";
     let who = message.strip_suffix(rest).unwrap_or_else(|| panic!("{message}"));
-    assert!(who == "one of its processes" || who.starts_with("its process tail ("), "{message}");
+    assert!(who == "a process" || who.starts_with("process tail ("), "{message}");
 }
 
 async fn groups_come_and_go() {

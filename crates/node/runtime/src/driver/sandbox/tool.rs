@@ -113,6 +113,6 @@ mod tests {
     fn a_tool_that_fails_or_hangs_says_so() {
         assert_eq!(sh("yes | head -c 1000000 >&2; echo Error: no space >&2; exit 1", 20_000), "no space");
         assert_eq!(sh("kill -9 $$", 20_000), "sh was killed");
-        assert_eq!(sh("sleep 1000", 10), "sh has not ended after 0 s");
+        assert_eq!(sh("sleep 1000", 10), "sh timed out after 0 s");
     }
 }

@@ -121,7 +121,7 @@ async fn units_outlive_their_agent() {
     until("it is gone", || !runs(pid)).await;
     fixture.start_with(config(&fixture, systemd.config())).await;
     let report = fixture.report("web/0", |report| report.pid.is_some_and(|now| now != pid)).await;
-    assert_eq!(report.message.as_deref(), Some("restarted after: killed by SIGKILL, while no agent was there"));
+    assert_eq!(report.message.as_deref(), Some("restarted after: killed by SIGKILL, while the agent was down"));
     assert_eq!(report.restarts, 2);
 
     // Changes that were made while no agent ran are applied.
@@ -171,7 +171,7 @@ async fn drift_is_healed_and_told() {
     fs::remove_file(systemd.unit(&service)).unwrap();
     let beat = fixture.cluster.heartbeat(|beat| !beat.drift.is_empty()).await;
     assert_eq!(beat.drift.len(), 1);
-    for part in ["web/0: ", &format!("{service}, "), "50-icefield.conf in ", "as declared again"] {
+    for part in ["web/0: ", &format!("{service}, "), "50-icefield.conf in ", "has been restored"] {
         assert!(beat.drift[0].contains(part), "{:?}", beat.drift);
     }
     assert_eq!(fs::read_to_string(&drop_in).unwrap(), declared);
@@ -187,7 +187,7 @@ async fn drift_is_healed_and_told() {
     // So does one that is restarted by hand.
     systemd.systemctl(&["restart", &service]).unwrap();
     let report = fixture.report("web/0", |report| report.restarts == 2 && report.pid.is_some()).await;
-    let reported = "restarted after: it has ended, and runs again: someone else started it";
+    let reported = "restarted after: restarted outside of Icefield";
     assert_eq!(report.message.as_deref(), Some(reported));
     assert_eq!(systemd.property(&service, "MainPID"), report.pid.unwrap().to_string());
 }
@@ -210,5 +210,5 @@ async fn a_missing_manager_is_reported() {
     fixture.want(1, &[("web/0", &exec(&["sleep", "1000"]))]);
     fixture.start_with(config(&fixture, SystemdConfig::user(fixture.path("nothing")))).await;
     let message = fixture.cluster.heartbeat(|beat| !beat.replicas.is_empty()).await.message.unwrap_or_default();
-    assert!(message.contains("no service runs under systemd here (--systemd user)"), "{message}");
+    assert!(message.contains("cannot run services under systemd (--systemd user)"), "{message}");
 }
