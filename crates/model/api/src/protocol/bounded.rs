@@ -6,54 +6,54 @@ use std::marker::PhantomData;
 
 use serde::de::{Deserialize, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
-/// Reads a list of at most `MOST` entries.
+/// Reads a list of at most `MAX` entries.
 ///
 /// # Errors
 /// There are more entries. The rest is not read.
-pub(crate) fn list<'de, D, T, const MOST: usize>(deserializer: D) -> Result<Vec<T>, D::Error>
+pub(crate) fn list<'de, D, T, const MAX: usize>(deserializer: D) -> Result<Vec<T>, D::Error>
 where
     D: Deserializer<'de>,
     T: Deserialize<'de>,
 {
-    deserializer.deserialize_seq(List::<T, MOST>(PhantomData))
+    deserializer.deserialize_seq(List::<T, MAX>(PhantomData))
 }
 
-/// Reads the first `MOST` entries of a list and skips the others.
-pub(crate) fn first<'de, D, T, const MOST: usize>(deserializer: D) -> Result<Vec<T>, D::Error>
+/// Reads the first `MAX` entries of a list and skips the others.
+pub(crate) fn first<'de, D, T, const MAX: usize>(deserializer: D) -> Result<Vec<T>, D::Error>
 where
     D: Deserializer<'de>,
     T: Deserialize<'de>,
 {
-    deserializer.deserialize_seq(First::<T, MOST>(PhantomData))
+    deserializer.deserialize_seq(First::<T, MAX>(PhantomData))
 }
 
-/// Reads a map of at most `MOST` entries.
+/// Reads a map of at most `MAX` entries.
 ///
 /// # Errors
 /// There are more entries. The rest is not read.
-pub(crate) fn map<'de, D, K, V, const MOST: usize>(deserializer: D) -> Result<BTreeMap<K, V>, D::Error>
+pub(crate) fn map<'de, D, K, V, const MAX: usize>(deserializer: D) -> Result<BTreeMap<K, V>, D::Error>
 where
     D: Deserializer<'de>,
     K: Deserialize<'de> + Ord,
     V: Deserialize<'de>,
 {
-    deserializer.deserialize_map(Map::<K, V, MOST>(PhantomData))
+    deserializer.deserialize_map(Map::<K, V, MAX>(PhantomData))
 }
 
-struct List<T, const MOST: usize>(PhantomData<T>);
+struct List<T, const MAX: usize>(PhantomData<T>);
 
-impl<'de, T: Deserialize<'de>, const MOST: usize> Visitor<'de> for List<T, MOST> {
+impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for List<T, MAX> {
     type Value = Vec<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a list of at most {MOST} entries")
+        write!(f, "a list of at most {MAX} entries")
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut entries: A) -> Result<Vec<T>, A::Error> {
         let mut list = Vec::new();
         while let Some(entry) = entries.next_element()? {
-            if list.len() == MOST {
-                return Err(A::Error::invalid_length(MOST + 1, &self));
+            if list.len() == MAX {
+                return Err(A::Error::invalid_length(MAX + 1, &self));
             }
             list.push(entry);
         }
@@ -61,9 +61,9 @@ impl<'de, T: Deserialize<'de>, const MOST: usize> Visitor<'de> for List<T, MOST>
     }
 }
 
-struct First<T, const MOST: usize>(PhantomData<T>);
+struct First<T, const MAX: usize>(PhantomData<T>);
 
-impl<'de, T: Deserialize<'de>, const MOST: usize> Visitor<'de> for First<T, MOST> {
+impl<'de, T: Deserialize<'de>, const MAX: usize> Visitor<'de> for First<T, MAX> {
     type Value = Vec<T>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -72,7 +72,7 @@ impl<'de, T: Deserialize<'de>, const MOST: usize> Visitor<'de> for First<T, MOST
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut entries: A) -> Result<Vec<T>, A::Error> {
         let mut list = Vec::new();
-        while list.len() < MOST {
+        while list.len() < MAX {
             match entries.next_element()? {
                 Some(entry) => list.push(entry),
                 None => return Ok(list),
@@ -83,20 +83,20 @@ impl<'de, T: Deserialize<'de>, const MOST: usize> Visitor<'de> for First<T, MOST
     }
 }
 
-struct Map<K, V, const MOST: usize>(PhantomData<(K, V)>);
+struct Map<K, V, const MAX: usize>(PhantomData<(K, V)>);
 
-impl<'de, K: Deserialize<'de> + Ord, V: Deserialize<'de>, const MOST: usize> Visitor<'de> for Map<K, V, MOST> {
+impl<'de, K: Deserialize<'de> + Ord, V: Deserialize<'de>, const MAX: usize> Visitor<'de> for Map<K, V, MAX> {
     type Value = BTreeMap<K, V>;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "a map of at most {MOST} entries")
+        write!(f, "a map of at most {MAX} entries")
     }
 
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<BTreeMap<K, V>, A::Error> {
         let mut map = BTreeMap::new();
         while let Some((key, value)) = entries.next_entry()? {
-            if map.len() == MOST {
-                return Err(A::Error::invalid_length(MOST + 1, &self));
+            if map.len() == MAX {
+                return Err(A::Error::invalid_length(MAX + 1, &self));
             }
             map.insert(key, value);
         }
