@@ -31,7 +31,7 @@ pub async fn sync(api: &Kubernetes, scope: &Scope, advice: &Advice) -> Result<Ve
         let id = node.id();
         if let Some(risk) = advice.risks.get(&id.name).filter(|risk| **risk != node.annotation(RISK)) {
             api.patch(&id, &json!({ "metadata": { "annotations": { RISK: risk } } })).await?;
-            changes.push(format!("{}: the risk is {}", id.name, risk.unwrap_or("gone")));
+            changes.push(format!("{}: failure risk is {}", id.name, risk.unwrap_or("gone")));
         }
     }
     for rollout in rollouts::read(api, scope).await?.iter().filter(|own| own.live.text("/kind") == "Deployment") {
@@ -47,7 +47,7 @@ pub async fn sync(api: &Kubernetes, scope: &Scope, advice: &Advice) -> Result<Ve
         let class = json!({ "apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": { "name": RESERVATION }, "value": PRIORITY, "preemptionPolicy": "Never" });
         api.apply(&Object(class)).await?;
         api.apply(&wanted).await?;
-        changes.push(format!("{service}: room for {count} more replicas is reserved"));
+        changes.push(format!("{service}: reserved capacity for {count} more replicas"));
     }
     Ok(changes)
 }

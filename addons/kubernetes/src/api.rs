@@ -32,7 +32,7 @@ pub enum ApiError {
         message: String,
     },
     /// There was no usable answer.
-    #[error("Kubernetes does not answer: {0}")]
+    #[error("cannot reach the Kubernetes API server: {0}")]
     Unreachable(String),
 }
 
@@ -79,7 +79,7 @@ fn encoded(text: &str) -> impl std::fmt::Display {
 
 /// Returns the path of the objects of a kind: of one namespace, or of all if `namespace` is empty.
 fn collection(kind: &str, namespace: &str) -> Result<String, ApiError> {
-    let unknown = || ApiError::Rejected { status: 400, message: format!("Icefield does not know the kind {kind:?}") };
+    let unknown = || ApiError::Rejected { status: 400, message: format!("unknown kind {kind:?}") };
     let kind = Kind::named(kind).ok_or_else(unknown)?;
     Ok(match namespace {
         _ if namespace.is_empty() || !kind.is_namespaced => format!("{}/{}", kind.root(), kind.plural),
@@ -122,7 +122,7 @@ impl Kubernetes {
         };
         let request = request.map_err(|error| ApiError::Unreachable(error.to_string()))?;
         let text = with_timeout(self.client.request_text(request)).await?;
-        serde_json::from_str(&text).map_err(|error| ApiError::Unreachable(format!("its answer is not JSON: {error}")))
+        serde_json::from_str(&text).map_err(|error| ApiError::Unreachable(format!("invalid JSON in response: {error}")))
     }
 
     /// Returns the release of the server, such as `v1.34.3`.
@@ -242,7 +242,7 @@ impl Kubernetes {
 }
 
 async fn with_timeout<T>(request: impl Future<Output = kube::Result<T>>) -> Result<T, ApiError> {
-    let late = |_| ApiError::Unreachable(format!("{} s have passed", REQUEST_TIMEOUT.as_secs()));
+    let late = |_| ApiError::Unreachable(format!("timed out after {}s", REQUEST_TIMEOUT.as_secs()));
     Ok(tokio::time::timeout(REQUEST_TIMEOUT, request).await.map_err(late)??)
 }
 

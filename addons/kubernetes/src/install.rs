@@ -37,7 +37,7 @@ pub enum Location {
 }
 
 fn object(kind: &str, mut fields: Value) -> Object {
-    let kind = Kind::named(kind).expect("the table has all kinds of the bridge");
+    let kind = Kind::named(kind).expect("KINDS lists every kind that the scheduler installs");
     fields["apiVersion"] = kind.api_version.into();
     fields["kind"] = kind.name.into();
     fields["metadata"] = match kind.name {

@@ -222,7 +222,7 @@ fn diagnose_pod(pod: &Object) -> Option<String> {
         return None;
     }
     if let Some(condition) = is_false("PodScheduled") {
-        return Some(format!("{name} has no node ({})", text(&condition["message"])));
+        return Some(format!("{name} is unschedulable ({})", text(&condition["message"])));
     }
     let containers =
         ["/status/initContainerStatuses", "/status/containerStatuses"].into_iter().flat_map(|list| pod.items(list));
@@ -242,6 +242,6 @@ fn diagnose_pod(pod: &Object) -> Option<String> {
         }
         None if waiting["message"].is_string() => format!("{name} cannot start ({})", text(&waiting["message"])),
         None if waiting.is_object() => format!("{name} is starting"),
-        None => format!("{name} does not pass its health check"),
+        None => format!("{name} is failing its readiness probe"),
     })
 }

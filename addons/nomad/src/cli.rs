@@ -62,7 +62,7 @@ fn compile(task: &CompileTask<'_>) -> Result<(), CommandError> {
     let jobs = jobs::compile(&loaded.spec, &loaded.packages)?;
     report(&jobs.differences);
     if jobs.jobs.iter().any(|job| !job.after.is_empty()) {
-        warn("after: it holds only with `icefield apply --on nomad`");
+        warn("after: only enforced by `icefield apply --on nomad`");
     }
     task.write(jobs.files())
 }

@@ -31,7 +31,7 @@ impl Nomad {
         let url = text("NOMAD_ADDR").unwrap_or_else(|| "http://127.0.0.1:4646".into()).trim_end_matches('/').to_owned();
         let path = variable("NOMAD_CACERT").map_or_else(ca_bundle_path, Into::into);
         let failed = |error: &dyn std::error::Error| {
-            CommandError::caused_by(format!("{} has no authorities to trust", path.display()), error)
+            CommandError::caused_by(format!("no valid CA certificates in {}", path.display()), error)
         };
         let ca_certificates = std::fs::read_to_string(&path).map_err(|error| failed(&error))?;
         let tls = icefield_cache::public_config(&ca_certificates).map_err(|error| failed(&error))?;
@@ -59,7 +59,7 @@ impl Nomad {
 
     pub(super) async fn send(&self, method: Method, path: &str, body: Option<&Value>) -> Result<Value, CommandError> {
         let unreachable = |error| {
-            CommandError::caused_by(format!("Nomad at {} does not answer", self.url), &error).hint("set NOMAD_ADDR")
+            CommandError::caused_by(format!("cannot reach Nomad at {}", self.url), &error).hint("set NOMAD_ADDR")
         };
         let separator = if path.contains('?') { '&' } else { '?' };
         let namespace = utf8_percent_encode(&self.namespace, NON_ALPHANUMERIC);
@@ -76,16 +76,16 @@ impl Nomad {
         while let Some(chunk) = answer.chunk().await.map_err(unreachable)? {
             bytes.extend(chunk);
             if bytes.len() > MAX_RESPONSE_BYTES {
-                return Err(CommandError::new(format!("Nomad's answer for {path} is too large")));
+                return Err(CommandError::new(format!("Nomad's response for {path} is too large")));
             }
         }
         match answer.status() {
             status if status.is_success() => serde_json::from_slice(&bytes)
-                .map_err(|error| CommandError::caused_by("Nomad's answer is not JSON", &error)),
+                .map_err(|error| CommandError::caused_by("invalid JSON in Nomad's response", &error)),
             status if status == 404 && method == Method::GET => Ok(Value::Null),
             status => {
                 let reason = one_line(String::from_utf8_lossy(&bytes).chars().take(1000).collect());
-                Err(CommandError::new(format!("Nomad refuses {method} {path} with {status}")).cause(reason))
+                Err(CommandError::new(format!("Nomad rejected {method} {path} with {status}")).cause(reason))
             }
         }
     }

@@ -41,8 +41,8 @@ async fn plan_job<'a>(
     let id = &declared.job.id;
     let live = nomad.get(&job_path(id, "")).await?;
     if !live.is_null() && live["Meta"][STACK] != cluster && !take_over {
-        return Err(CommandError::new(format!("the job {id} exists, and is not part of this stack"))
-            .hint("--take-over makes it a part"));
+        return Err(CommandError::new(format!("job {id} already exists and is not part of this stack"))
+            .hint("adopt it with --take-over"));
     }
     let plan = nomad.post(&job_path(id, "/plan"), &json!({ "Job": declared.job, "Diff": true })).await?;
     let metrics = plan["FailedTGAllocs"].as_object().into_iter().flat_map(|groups| groups.values());
@@ -96,8 +96,8 @@ pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result
         .flat_map(|job| job.obstacles.iter().map(|line| format!("{}: {line}", job.declared.name)))
         .collect();
     if !obstacles.is_empty() && !allow_unplaced {
-        let error = CommandError::new("some replicas fit nowhere; nothing was changed")
-            .hint("--allow-unplaced goes on without them");
+        let error = CommandError::new("some replicas cannot be placed; nothing was changed")
+            .hint("use --allow-unplaced to apply anyway");
         return Err(obstacles.into_iter().fold(error, CommandError::cause));
     }
     let Intent::Apply { yes, follow: limit } = intent else { return Ok(if changes.is_empty() { 0 } else { CHANGES }) };
@@ -105,7 +105,7 @@ pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result
         ask(yes, &format!("Apply to the namespace {} at {}?", nomad.namespace, nomad.url))?;
     }
     if limit.is_none() && planned.iter().any(|job| job.check_index.is_some() && !job.declared.after.is_empty()) {
-        return Err(CommandError::new("it is this command that keeps the order of `after`, so it must wait")
+        return Err(CommandError::new("this command enforces the order of `after` itself, so it must wait")
             .hint("leave out --no-wait"));
     }
     for job in &stopped {
@@ -139,7 +139,7 @@ async fn advance(
         };
         if let Some(other) = after.iter().find(is_open) {
             tally.following += 1;
-            tally.waiting.push(format!("{name}: waits for {other}"));
+            tally.waiting.push(format!("{name}: waiting for {other}"));
             continue;
         }
         if let Some(index) = check_index {
@@ -147,7 +147,7 @@ async fn advance(
             nomad.post("jobs", &json!({ "Job": job, "EnforceIndex": true, "JobModifyIndex": index })).await?;
         }
         versions.insert(name.clone(), nomad.get(&job_path(&job.id, "")).await?);
-        tally.waiting.push(format!("{name}: begins"));
+        tally.waiting.push(format!("{name}: starting"));
     }
     Ok(view(states.iter().map(|(name, state)| (name.as_str(), state)), tally))
 }
@@ -240,7 +240,7 @@ async fn named(nomad: &Nomad, service: &ServiceName) -> Result<Value, CommandErr
         [] => Err(unknown_service(service.as_str(), all.iter().map(|job| text(&job["Meta"][SERVICE])))),
         [id] => nomad.get(&job_path(id, "")).await,
         _ => Err(CommandError::new(format!("several stacks have {service}"))
-            .hint(format!("name its job: {}", own.join(", ")))),
+            .hint(format!("specify the job ID: {}", own.join(", ")))),
     }
 }
 
@@ -266,7 +266,7 @@ pub(crate) async fn steer(
     let id = text(&job["ID"]);
     match steering {
         RolloutRequest::Retry => {
-            return Err(unsupported("`rollout retry`", Platform::Nomad).hint("applying the file again does that"));
+            return Err(unsupported("`rollout retry`", Platform::Nomad).hint("apply the file again to retry"));
         }
         RolloutRequest::Undo => {
             let versions = nomad.get(&job_path(id, "/versions")).await?;
@@ -277,7 +277,7 @@ pub(crate) async fn steer(
                 .filter(|own| own["Stable"] == true && own["Version"] != job["Version"]);
             let good = stable.filter_map(|own| own["Version"].as_u64()).max();
             let good =
-                good.ok_or_else(|| CommandError::new(format!("{service} has no earlier revision to go back to")))?;
+                good.ok_or_else(|| CommandError::new(format!("{service} has no earlier revision to roll back to")))?;
             nomad
                 .post(
                     &job_path(id, "/revert"),

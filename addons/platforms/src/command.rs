@@ -26,8 +26,8 @@ impl LoadedSpec {
 
 impl From<Rejected> for CommandError {
     fn from(Rejected(reasons): Rejected) -> Self {
-        let error = summary(&reasons).into_iter().fold(Self::new("the file cannot run there as it is"), Self::cause);
-        error.hint(format!("var({PLATFORM_VARIABLE:?}, default = \"icefield\") tells a file where it runs"))
+        let error = summary(&reasons).into_iter().fold(Self::new("the spec uses features that this platform does not support"), Self::cause);
+        error.hint(format!("use var({PLATFORM_VARIABLE:?}, default = \"icefield\") to vary the spec by platform"))
     }
 }
 

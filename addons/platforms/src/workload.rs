@@ -247,7 +247,7 @@ impl Workload<'_> {
             let size = PackageFile::MAX_TOTAL >> 10;
             findings.reject(
                 "directory()",
-                format!("only plain files of {size} KiB together can be sent; put them in an image"),
+                format!("only regular files up to {size} KiB in total can be embedded; put them in an image"),
             );
         }
         files.map_or(&[], Vec::as_slice)
@@ -268,10 +268,10 @@ pub fn render_for_all(path: &str, text: &str, data: [&TemplateData; 2], findings
     let references = icefield_template::references(text).unwrap_or_default();
     let reason = match data.map(|data| icefield_template::render(text, data)) {
         _ if references.iter().any(|reference| matches!(reference, template::Reference::Secret(_))) => {
-            "has a secret, whose value is not known here; give the secret as a variable or as a file of its own".into()
+            "uses a secret, which is not available at compile time; pass the secret as a variable or a separate file".into()
         }
         [Ok(first), Ok(second)] if first == second => return first,
-        [Ok(_), Ok(_)] => "differs from replica to replica, but all get one text; use variables instead".into(),
+        [Ok(_), Ok(_)] => "differs per replica, but is rendered once for all of them; use variables instead".into(),
         [Err(error), _] | [_, Err(error)] => format!("cannot be rendered: {}", error.message),
     };
     findings.reject("template()", format!("{path} {reason}"));
@@ -316,7 +316,7 @@ pub fn report_unsupported_features(spec: &Spec, findings: &mut Findings) {
             "node(), pool()",
             "the platform's own nodes are used, with their labels",
         ),
-        (!bases.is_empty(), "base()", "the systems of nodes are not changed"),
+        (!bases.is_empty(), "base()", "node operating systems are not managed"),
         (lease.is_some(), "lease", "the platform decides when a node is lost"),
         (*policy != Default::default(), "placement()", "it has no effect"),
         (!log_sinks.is_empty(), "log_sink()", "output goes only to the platform's own logs"),
@@ -330,15 +330,15 @@ pub fn report_common(workload: &Workload<'_>, findings: &mut Findings) {
     let Unit { process, autosize, files, .. } = workload.unit;
     findings.differ([
         (autosize.is_some(), "cpu = auto(), memory = auto()", "replicas keep the size that they start with"),
-        (process.umask.is_some(), "umask", "that of the image counts"),
+        (process.umask.is_some(), "umask", "the image's setting applies"),
         (process.nice > 0, "nice", "it has no effect"),
-        (files.values().any(|file| file.reload.is_some()), "reload", "a changed file replaces the replicas"),
+        (files.values().any(|file| file.reload.is_some()), "reload", "changing a file recreates the replicas"),
     ]);
     if let WorkloadKind::Service(service) = workload.kind {
         let has_objectives = service.deadline.is_some() || !service.objectives.is_empty();
         findings.differ([
             (has_objectives, "deadline, slo()", "nothing is measured; `compile --target prometheus` writes rules"),
-            (service.named_volume.is_some(), "volume(name)", "the data belongs to the name of the service"),
+            (service.named_volume.is_some(), "volume(name)", "volumes are identified by the service name"),
             (service.update.traffic.is_some(), "canary(traffic)", "a canary gets as many requests as other replicas"),
         ]);
     }

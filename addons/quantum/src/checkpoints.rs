@@ -205,7 +205,7 @@ fn chunks(length: u64) -> impl Iterator<Item = usize> {
 
 /// Logs the failure of a write, and returns true if there was none.
 fn warn(written: io::Result<()>) -> bool {
-    written.inspect_err(|error| tracing::warn!(%error, "a checkpoint cannot be written")).is_ok()
+    written.inspect_err(|error| tracing::warn!(%error, "cannot write checkpoint")).is_ok()
 }
 
 /// A file that takes all bytes even after its first error, which it keeps.

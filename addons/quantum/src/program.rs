@@ -74,7 +74,7 @@ impl Program {
             return Err(lowered.error("the program has no qubits").hint("declare some: qubit[2] q;"));
         }
         if qubits.max(parsed.num_classical_bits()) > MAX_WIDTH {
-            return Err(lowered.error(format!("a program may have {MAX_WIDTH} qubits, and as many bits")));
+            return Err(lowered.error(format!("a program may have at most {MAX_WIDTH} qubits and as many bits")));
         }
         let mut operations = 0;
         for block in parsed.blocks() {

@@ -55,7 +55,7 @@ impl Replica {
         }
         let timeout = run.task.settings.timeout;
         let end = tokio::time::timeout(timeout, run.until_finished()).await.unwrap_or_else(|_| {
-            RunState::Failed(format!("the simulation has not ended within {} s", timeout.as_secs_f64()))
+            RunState::Failed(format!("the simulation timed out after {} s", timeout.as_secs_f64()))
         });
         run.state.write(&end)
     }
@@ -91,11 +91,11 @@ impl Attempts {
             match result {
                 Ok(outcome) => return RunState::Done(Box::new(outcome)),
                 Err(SimulationError::Interrupted(error)) if interruptions < MAX_INTERRUPTIONS => {
-                    tracing::warn!(%error, "the simulation is interrupted, and goes on from its last checkpoint");
+                    tracing::warn!(%error, "simulation interrupted; resuming from the last checkpoint");
                 }
                 Err(SimulationError::Interrupted(error)) => {
                     return RunState::Failed(format!(
-                        "it was interrupted {interruptions} times in a row; last, {error}"
+                        "interrupted {interruptions} times in a row; last error: {error}"
                     ));
                 }
                 Err(error) => return RunState::Failed(error.to_string()),

@@ -19,13 +19,13 @@ pub(super) fn run(task: &CompileTask<'_>) -> Result<(), CommandError> {
     for ((namespace, name), kind) in &manifests.secrets {
         let form = match kind {
             SecretKind::Value => "with the key \"value\"",
-            SecretKind::RegistryLogin => "as docker-registry",
-            SecretKind::Certificate => "as tls",
+            SecretKind::RegistryLogin => "of type docker-registry",
+            SecretKind::Certificate => "of type tls",
         };
-        warn(&format!("secret(): make the Secret {namespace}/{name} yourself, {form}"));
+        warn(&format!("secret(): you must create the Secret {namespace}/{name}, {form}"));
     }
     if manifests.rollouts.values().any(Policy::needs_controller) {
-        warn("after, canary(), blue_green(), rollback: they hold only with `icefield apply --on kubernetes`");
+        warn("after, canary(), blue_green(), rollback: only enforced by `icefield apply --on kubernetes`");
     }
     task.write(manifests.files())
 }

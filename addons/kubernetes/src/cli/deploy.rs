@@ -40,13 +40,13 @@ impl From<DeployError> for CommandError {
             DeployError::Rejected(refused) => refused.into(),
             DeployError::Api(error) => error.into(),
             DeployError::Foreign(_) => {
-                message.hint("--take-over makes it a part; --namespace NAME uses another namespace")
+                message.hint("adopt it with --take-over, or use another namespace with --namespace NAME")
             }
             DeployError::Unmeshed(_) => message.hint("apply the file with mesh(mtls = \"permissive\") first"),
             DeployError::Object(id, error) if error.to_string().contains("spec.selector: Invalid value") => {
                 let delete = format!("kubectl -n {} delete {} {}", id.namespace, id.kind.to_lowercase(), id.name);
-                Self::new(format!("{id} selects its pods by other labels, which Kubernetes cannot change")).hint(
-                    format!("`{delete}` ends its pods; or apply with --namespace NAME beside it, and switch over"),
+                Self::new(format!("cannot update {id}: its selector differs, and selectors are immutable")).hint(
+                    format!("run `{delete}`, which terminates its pods; or apply a second copy with --namespace NAME and switch over"),
                 )
             }
             DeployError::Object(id, error)
@@ -54,13 +54,13 @@ impl From<DeployError> for CommandError {
             {
                 let delete = format!("kubectl -n {} delete statefulset {} --cascade=orphan", id.namespace, id.name);
                 Self::new(format!("the volumes of {id} cannot be changed"))
-                    .hint(format!("resize its claims, run `{delete}`, and apply again"))
+                    .hint(format!("resize its PersistentVolumeClaims, run `{delete}`, and apply again"))
             }
             DeployError::Secrets(missing) => {
                 let variables: std::collections::BTreeSet<_> =
                     missing.iter().map(|(_, name)| secret_variable(name)).collect();
                 let lines = missing.iter().map(|(namespace, name)| {
-                    format!("no Secret {namespace}/{name} has the key {:?}", keys::SECRET_VALUE)
+                    format!("Secret {namespace}/{name} with key {:?} not found", keys::SECRET_VALUE)
                 });
                 lines
                     .fold(message, Self::cause)
@@ -99,7 +99,7 @@ pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result
         ask(yes, &format!("Apply to the namespace {stack} at {}?", api.url()))?;
         plan.apply(&api)
             .await
-            .map_err(|error| CommandError::from(error).hint("a part may be applied; applying again does the rest"))?;
+            .map_err(|error| CommandError::from(error).hint("the change may be partially applied; apply again to complete it"))?;
     }
     let scope = Scope { stack: Some(stack), namespaces: plan.namespaces.clone() };
     let code = follow_rollouts(&api, &scope, &plan.revisions, follow, false).await?;
@@ -112,13 +112,13 @@ pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result
 async fn request(api: &Kubernetes, task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result<Request, CommandError> {
     let DeployTask { on, kubernetes: arguments, take_over, .. } = *task;
     let version =
-        api.version().await?.parse().map_err(|error| CommandError::caused_by("the cluster is too old", &error))?;
+        api.version().await?.parse().map_err(|error| CommandError::caused_by("unsupported Kubernetes version", &error))?;
     let mut options = options(arguments, loaded, version, on.namespace.as_ref());
     let kinds = api.kinds().await?;
     // Forgetting the option once would otherwise prune the policies, and switch the encryption off.
     if loaded.spec.mesh.is_some() && arguments.istio.is_none() && kinds.contains("PeerAuthentication") {
         return Err(
-            CommandError::new("the file has a mesh, and the cluster has Istio").hint("--istio sidecar, ambient or off")
+            CommandError::new("--istio is required: the spec declares a mesh and the cluster has Istio").hint("--istio sidecar, ambient or off")
         );
     }
     if kinds.contains("GatewayClass")
@@ -177,7 +177,7 @@ fn changes(plan: &Plan) -> String {
     let made = number(|action| *action == Action::Create);
     let changed = number(|action| matches!(action, Action::Update(_)));
     format!(
-        "{}{made} to make, {changed} to change, {} to delete.\n",
+        "{}{made} to create, {changed} to change, {} to delete.\n",
         table.render(),
         plan.changes.len() - made - changed
     )
@@ -208,7 +208,7 @@ async fn follow_rollouts(
     };
     if tokio::time::timeout(Duration::from_secs(3), check).await == Ok(true) {
         warn(
-            "no bridge runs, so rollouts take their next step only while `icefield apply --on kubernetes` follows them",
+            "the Icefield scheduler is not running, so rollouts only advance while `icefield apply --on kubernetes` is running",
         );
     }
     result
@@ -241,7 +241,7 @@ pub(crate) async fn status(on: &OnArgs, service: Option<&ServiceName>, json: boo
     match (json, rows.is_empty()) {
         (true, _) => output::json(&json!({ "schema": 1, "services": rows })),
         (false, true) => {
-            output::line(&format!("Nothing was found at {} that `icefield apply` has put there.", api.url()))
+            output::line(&format!("No workloads managed by Icefield found at {}.", api.url()))
         }
         (false, false) => output::print(&progress::table(&rows)),
     }
@@ -259,7 +259,7 @@ pub(crate) async fn steer(
     let (is_done, refusal) = match steering {
         RolloutRequest::Undo => (
             rollout.change(&api, |record, now| record.roll_back("it was undone", now)).await?,
-            "has no earlier revision to go back to",
+            "has no earlier revision to roll back to",
         ),
         RolloutRequest::Retry if rollout.counts().failure.is_some() => (rollout.rerun(&api).await.map(|()| true)?, ""),
         RolloutRequest::Retry => {

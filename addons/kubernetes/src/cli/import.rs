@@ -19,8 +19,9 @@ pub(super) fn run(task: &ManifestImport<'_>) -> Result<(), CommandError> {
     conversion.notes.iter().for_each(|note| output::print_to_stderr(&format!("note: {note}\n")));
     if is_live && texts.iter().any(|text| text.contains(keys::STACK)) {
         output::print_to_stderr(
-            "warning: Icefield has applied this namespace from a file, which says more than its objects. Applying the imported one to it \
-             would delete all that is left out, also in the file's other namespaces\n",
+            "warning: this namespace was applied from an Icefield file, which cannot be fully recovered from its objects. Applying \
+             the imported file would delete everything that the import skipped, including in the original file's other \
+             namespaces\n",
         );
     }
     task.write(&conversion.starlark)
@@ -29,7 +30,7 @@ pub(super) fn run(task: &ManifestImport<'_>) -> Result<(), CommandError> {
 /// Returns the importable objects of a namespace, each as JSON.
 async fn live_objects(on: &OnArgs) -> Result<Vec<String>, CommandError> {
     let namespace =
-        on.namespace.as_ref().ok_or_else(|| CommandError::new("which namespace?").hint("--namespace NAME"))?;
+        on.namespace.as_ref().ok_or_else(|| CommandError::new("a namespace is required").hint("--namespace NAME"))?;
     let api = connect(on).await?;
     let known = api.kinds().await?;
     let mut texts = Vec::new();

@@ -81,7 +81,7 @@ async fn connect(on: &OnArgs) -> Result<Kubernetes, CommandError> {
 /// Returns the error for a service that several declarations have.
 fn ambiguous(service: &str, stacks: &[&str]) -> CommandError {
     CommandError::new(format!("{service} is in several namespaces: {}", stacks.join(", ")))
-        .hint("--namespace NAME chooses one")
+        .hint("select one with --namespace NAME")
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ pub(crate) async fn explain(
     let mut explained = match namespaces[..] {
         [] => {
             return Err(CommandError::new(format!(
-                "there is no pod {service}, and no service or controller of that name has pods"
+                "no pods found for pod, service or controller {service}"
             )));
         }
         [only] => snapshot.explain(only, group),
@@ -53,7 +53,7 @@ pub(crate) async fn explain(
     let replicas = explained.into_iter().map(|(pod, mut explanation)| {
         explanation.replica.service = service.clone();
         pods.row([explanation.replica.to_string(), format!("{}/{}", pod.id.namespace, pod.id.name)]);
-        let decided = pod.reason.clone().unwrap_or_else(|| "Kubernetes has placed it by itself".into());
+        let decided = pod.reason.clone().unwrap_or_else(|| "scheduled by kube-scheduler".into());
         ExplainedReplica { decided: Some(icefield::paint::one_line(decided)), lost: false, explanation }
     });
     let answer = ServiceExplanation { schema: 1, service: service.clone(), replicas: replicas.collect(), stale: None };
@@ -88,7 +88,7 @@ pub(crate) async fn rebalance(
         return output::json(&json!({ "schema": 1, "before": before, "after": after, "moves": moves })).map(|()| 0);
     };
     if moves.is_empty() {
-        return output::line(&format!("No better layout was found. The present one costs {before:.2} points."))
+        return output::line(&format!("No better placement found. The current one costs {before:.2} points."))
             .map(|()| 0);
     }
     let mut table = Table::new(["POD", "TO", "BECAUSE"]);
@@ -97,19 +97,19 @@ pub(crate) async fn rebalance(
     }
     let evictions = count(moves.len() as u64, "eviction");
     output::print(&format!(
-        "{}\nThe layout costs {before:.2} points; {evictions} would make that {after:.2}.\n",
+        "{}\nThe current placement costs {before:.2} points; {evictions} would reduce that to {after:.2}.\n",
         table.render()
     ))?;
     if !has_leader(&api).await {
-        return Err(CommandError::new("no bridge runs that would lead the new pods to these nodes")
+        return Err(CommandError::new("cannot steer replacement pods to these nodes: the Icefield scheduler is not running")
             .hint("`icefield kubernetes scheduler install`"));
     }
-    let limit = follow.ok_or_else(|| CommandError::new("it is this command that evicts the pods, so it must wait"))?;
-    ask(yes, "Evict them, one after the other?")?;
+    let limit = follow.ok_or_else(|| CommandError::new("--no-wait is not supported: this command performs the evictions itself"))?;
+    ask(yes, "Evict these pods one at a time?")?;
     let deadline = tokio::time::Instant::now() + limit;
     for own in &moves {
         let late = |_| {
-            let message = format!("{} was not replaced in time; its disruption budget may not allow it", own.pod.id);
+            let message = format!("timed out waiting for {} to be replaced; its PodDisruptionBudget may be blocking the eviction", own.pod.id);
             CommandError::new(message).code(UNFINISHED)
         };
         tokio::time::timeout_at(deadline, crate::rebalance::execute(&api, own)).await.map_err(late)??;

@@ -69,21 +69,21 @@ fn note(rollout: &Rollout, counts: &ReplicaCounts, all: &[Rollout]) -> (String, 
     let record = &rollout.record;
     let target = revision_of(&rollout.record.target);
     let note = match record.phase {
-        _ if record.earlier.is_some() => "waits for the last rollout, which has switched already, to end".into(),
-        Phase::Waiting if rollout.trial_counts().is_some() => "waits for the pods of the last trial to end".into(),
-        Phase::Waiting => rollout.awaited(all).map_or("begins".into(), |name| format!("waits for {name}")),
+        _ if record.earlier.is_some() => "waiting for the previous rollout to finish; it has already switched traffic".into(),
+        Phase::Waiting if rollout.trial_counts().is_some() => "waiting for the previous candidate pods to terminate".into(),
+        Phase::Waiting => rollout.awaited(all).map_or("begins".into(), |name| format!("waiting for {name}")),
         Phase::Trying => {
             let healthy = rollout.trial_counts().map_or(0, |trial| trial.healthy_new());
-            return (format!("{healthy}/{} of {target} on trial healthy", record.trial.unwrap_or(0)), true);
+            return (format!("{healthy}/{} candidate replicas of {target} healthy", record.trial.unwrap_or(0)), true);
         }
         Phase::Holding if record.needs_promotion() => {
             format!("{target} is healthy; `icefield rollout promote {} --on kubernetes` goes on", record.policy.service)
         }
-        Phase::Holding => format!("{target} is healthy, and must stay so for a while"),
-        Phase::Switched => format!("switched to {target}; the old replicas are kept for a while"),
+        Phase::Holding => format!("{target} is healthy; waiting for the bake time to elapse"),
+        Phase::Switched => format!("switched to {target}; waiting to scale down the old replicas"),
         Phase::Done if counts.is_complete() => String::new(),
         Phase::Rolling | Phase::Done if counts.is_job => return ("runs".into(), true),
-        Phase::Rolling | Phase::Done if !counts.is_current => "waits for Kubernetes to take up the change".into(),
+        Phase::Rolling | Phase::Done if !counts.is_current => "waiting for Kubernetes to observe the change".into(),
         Phase::Rolling | Phase::Done => {
             return (format!("{}/{} of {target} healthy", counts.healthy_new(), counts.desired), true);
         }

@@ -76,7 +76,7 @@ impl Cache {
     /// Watches nodes and pods for ever.
     pub(super) async fn watch(&self, api: &Kubernetes, metrics: &Metrics) {
         let failed = |error: watcher::Error| {
-            tracing::warn!("a watch has failed: {error}");
+            tracing::warn!("watch failed: {error}");
             metrics.errors.inc();
         };
         // A watch that has ended unnoticed is opened again after a minute.

@@ -21,20 +21,20 @@ impl Metrics {
         let mut registry = Registry::with_prefix("icefield_bridge");
         let leads = Gauge::default();
         let rounds = Histogram::new(exponential_buckets(0.001, 4.0, 8));
-        registry.register("leader", "1 while this instance leads", leads.clone());
-        registry.register("decision_seconds", "The time for placing a batch of pods", rounds.clone());
+        registry.register("leader", "1 while this instance is the leader", leads.clone());
+        registry.register("decision_seconds", "Time taken to schedule a batch of pods", rounds.clone());
         let mut counter = |name, help| {
             let counter = Counter::default();
             registry.register(name, help, counter.clone());
             counter
         };
         Self {
-            gated: counter("pods_gated", "Pods that were given a gate"),
-            placed: counter("pods_placed", "Pods that were given a node"),
-            handed_over: counter("pods_handed_over", "Pods that were left to the scheduler of Kubernetes"),
-            replaced: counter("pods_replaced", "Pods that were deleted because the scheduler refused their node"),
-            overdue: counter("pods_overdue", "Pods whose gate no leader lifted in time"),
-            errors: counter("errors", "Requests and watches that have failed"),
+            gated: counter("pods_gated", "Pods that received a scheduling gate"),
+            placed: counter("pods_placed", "Pods assigned to a node"),
+            handed_over: counter("pods_handed_over", "Pods delegated to kube-scheduler"),
+            replaced: counter("pods_replaced", "Pods deleted because kube-scheduler rejected their assigned node"),
+            overdue: counter("pods_overdue", "Pods whose scheduling gate the leader did not remove in time"),
+            errors: counter("errors", "Failed API requests and watches"),
             leads,
             rounds,
             registry,

@@ -59,7 +59,7 @@ impl Bridge {
         }
         let start = Instant::now();
         let mut decisions = tokio::task::spawn_blocking(move || snapshot.decide()).await.unwrap_or_else(|_| {
-            let reason = "left to Kubernetes, because the engine has failed";
+            let reason = "delegated to kube-scheduler because the placement engine failed";
             gated.into_iter().map(|pod| Decision { pod, node: None, reason: reason.into(), may_wait: false }).collect()
         });
         self.metrics.rounds.observe(start.elapsed().as_secs_f64());
@@ -72,7 +72,7 @@ impl Bridge {
         for decision in &mut decisions {
             if decision.pod.owner.as_ref().is_some_and(|(_, uid)| timers.delegated.contains_key(uid)) {
                 decision.node = None;
-                decision.reason = "left to Kubernetes, which has refused an earlier choice".into();
+                decision.reason = "delegated to kube-scheduler because it rejected an earlier assignment".into();
             }
         }
         // A pod that an admission rule keeps from being updated must not hold up the others.
@@ -100,7 +100,7 @@ impl Bridge {
                 let annotations = json!({ CHOSEN_NODE: node, REASON: reason });
                 match remove_gate(&self.api, target, annotations, Some(narrowed(&pod, &node))).await {
                     Err(error) if is_rejection(&error) => {
-                        delegate_to_kube_scheduler(&self.api, target, "left to Kubernetes, which does not take the affinity").await?;
+                        delegate_to_kube_scheduler(&self.api, target, "delegated to kube-scheduler because the API server rejected the node affinity").await?;
                         None
                     }
                     result => result.map(|()| Some(node))?,
@@ -128,7 +128,7 @@ impl Bridge {
             let timeout =
                 if pod.place().is_some_and(is_emptying) { 6 * SCHEDULING_TIMEOUT } else { SCHEDULING_TIMEOUT };
             if timers.refused[&pod.uid].elapsed() > timeout {
-                tracing::info!("replacing {}, whose node the scheduler refuses", pod.id);
+                tracing::info!("replacing {}: kube-scheduler rejected its assigned node", pod.id);
                 timers.delegated.extend(pod.owner.as_ref().map(|(_, uid)| (uid.clone(), now)));
                 self.api.delete(&pod.id, &pod.uid).await?;
                 self.metrics.replaced.inc();
@@ -194,7 +194,7 @@ pub(crate) async fn ungate_pods(api: &Kubernetes, age: i64) -> Result<usize, Api
         });
     }
     let lifts = pods.iter().map(async |pod| {
-        delegate_to_kube_scheduler(api, (&pod.id(), pod.text("/metadata/uid")), "left to Kubernetes, because the bridge was away").await
+        delegate_to_kube_scheduler(api, (&pod.id(), pod.text("/metadata/uid")), "delegated to kube-scheduler because the Icefield scheduler was unavailable").await
     });
     let results: Vec<_> = stream::iter(lifts.collect::<Vec<_>>()).buffer_unordered(PARALLEL).collect().await;
     results.into_iter().try_fold(0, |count, result| result.map(|()| count + 1))

@@ -31,19 +31,19 @@ pub enum DeployError {
     #[error("{0}: {1}")]
     Object(ObjectId, ApiError),
     /// An object of this name belongs to somebody else.
-    #[error("{0} exists, and is not part of this stack")]
+    #[error("{0} already exists and is not part of this stack")]
     Foreign(ObjectId),
     /// Somebody else's Deployment has the name of that for pods on trial.
-    #[error("{0} exists, and its name is needed for the replicas on trial")]
+    #[error("{0} already exists, but its name is needed for canary or blue/green replicas")]
     Taken(ObjectId),
     /// A strict mesh would shut out pods that run already.
-    #[error("{0} runs without Istio's proxy, and would be shut out until its rollout is done")]
+    #[error("{0} runs without an Istio sidecar, so strict mTLS would block it until its rollout completes")]
     Unmeshed(ObjectId),
     /// Secrets neither exist nor have a value, as (namespace, name).
     #[error("secrets are missing")]
     Secrets(Vec<(String, Name)>),
     /// The cluster lacks a kind that the mesh needs.
-    #[error("the cluster does not know {0}; is Istio installed, with the Gateway API?")]
+    #[error("the cluster has no CRD for {0}; are Istio and the Gateway API installed?")]
     Missing(String),
     /// A workload is too large for the annotation with its rollout.
     #[error("{0} is too large; move long variables and arguments into files")]
@@ -109,7 +109,7 @@ pub async fn plan(api: &Kubernetes, spec: &ResolvedSpec, mut request: Request) -
             return Err(DeployError::Missing(object.id().kind));
         }
         let effect =
-            format!("its {} is LEFT OUT, because the cluster lacks {}", object.id().kind, object.text("/apiVersion"));
+            format!("its {} is SKIPPED because the cluster lacks {}", object.id().kind, object.text("/apiVersion"));
         differences.push(Difference {
             subject: object.label(keys::SERVICE).unwrap_or_default().into(),
             setting: "gateway()",

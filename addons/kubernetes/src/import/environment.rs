@@ -107,7 +107,7 @@ impl WorkloadReader<'_, '_> {
         for (piece, workload) in self.project.hosts(text, self.namespace(), variable) {
             let Some(workload) = workload else {
                 if piece.contains(".svc") {
-                    self.note(format!("nothing answers for the name {piece}"));
+                    self.note(format!("host name {piece} will not resolve"));
                 }
                 result += &literal(piece);
                 continue;
@@ -134,13 +134,13 @@ impl WorkloadReader<'_, '_> {
             let reference = after.strip_prefix('(').and_then(|inner| inner.split_once(')'));
             let (replacement, after) = match reference.and_then(|(name, after)| Some((name, known.get(name)?, after))) {
                 Some((name, None, after)) if is_argument => {
-                    self.note(format!("an argument cannot contain the secret in {name}; ONLY A SHELL replaces it now"));
+                    self.note(format!("arguments cannot contain the secret in {name}; it is now expanded ONLY BY A SHELL"));
                     (format!("$${{{name}}}"), after)
                 }
                 Some((name, _, after)) if is_argument => (format!("${{{name}}}"), after),
                 Some((_, Some(value), after)) => (value.clone(), after),
                 Some((name, None, after)) => {
-                    self.note(format!("{variable} cannot contain the secret in {name}; make all of it a secret"));
+                    self.note(format!("{variable} cannot embed the secret in {name}; store the whole value as a secret"));
                     (format!("$$({name})"), after)
                 }
                 None => ("$$".into(), after.strip_prefix('$').unwrap_or(after)),
@@ -165,7 +165,7 @@ impl WorkloadReader<'_, '_> {
             let name = source.at(field).as_text();
             let Some(object) = self.project.find(kind, namespace, name) else {
                 self.note(format!(
-                    "the variables of the {kind} {name} are left out, because it is not among the objects"
+                    "skipped variables from {kind} {name}: not found in the input"
                 ));
                 continue;
             };
@@ -192,7 +192,7 @@ impl WorkloadReader<'_, '_> {
             let Some((source, text)) = converted else {
                 // Icefield sets its own variables anyway.
                 if !name.starts_with("ICEFIELD_") {
-                    self.note(format!("the variable {name} is left out"));
+                    self.note(format!("skipped variable {name}"));
                 }
                 continue;
             };
@@ -228,7 +228,7 @@ impl WorkloadReader<'_, '_> {
             (_, "spec.nodeName") => "${ICEFIELD_NODE}".into(),
             (_, "status.podIP" | "status.hostIP") => {
                 self.note(format!(
-                    "{name} is the address to listen on, which others cannot connect to unless network = \"host\""
+                    "{name} is the listen address, which is not routable unless network = \"host\""
                 ));
                 "${ICEFIELD_ADDRESS}".into()
             }

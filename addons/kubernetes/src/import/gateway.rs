@@ -124,10 +124,10 @@ impl<'a> Project<'a> {
                 Some(to) if is_plain && patterns.insert(pattern.clone()) => {
                     routes.push(format!("route({}, to = {to})", quote(pattern)))
                 }
-                Some(_) if is_plain => notes.push(format!("a second route for {pattern} is left out")),
-                Some(_) => notes.push(format!("the route {pattern} is left out, because it is a regular expression")),
+                Some(_) if is_plain => notes.push(format!("skipped duplicate route for {pattern}")),
+                Some(_) => notes.push(format!("skipped route {pattern}: regular expressions are not supported")),
                 None => {
-                    notes.push(format!("the route {pattern} is left out, because it leads to none of these workloads"))
+                    notes.push(format!("skipped route {pattern}: its backend is not an imported workload"))
                 }
             }
         }
@@ -143,7 +143,7 @@ impl<'a> Project<'a> {
                 annotations.filter(is_setting).chain(filters).chain(matches.filter(|key| *key != "path")).collect();
             if !settings.is_empty() {
                 notes.push(format!(
-                    "of {}, these settings are LEFT OUT; see `icefield docs route`: {}",
+                    "SKIPPED these settings of {} (see `icefield docs route`): {}",
                     origin.name,
                     settings.join(", ")
                 ));
@@ -155,7 +155,7 @@ impl<'a> Project<'a> {
         let mut arguments = SourceList::default();
         arguments.set("routes", format!("[\n{}]", indented(&routes)));
         self.tls(shared, &mut notes).into_iter().for_each(|tls| arguments.set("tls", tls));
-        notes.push("it takes port 80 of every node; `on` chooses some".into());
+        notes.push("listens on port 80 of every node; select nodes with `on`".into());
         let name = unique_name("public", |name| self.workloads.iter().any(|own| own.name == name));
         Some((format!("gateway({},\n{})", quote(&name), indented(&arguments.0)), notes))
     }
@@ -166,7 +166,7 @@ impl<'a> Project<'a> {
             own.yaml.at("metadata.annotations").as_map().iter().any(|(key, _)| key.starts_with("cert-manager.io/"))
         };
         if origins.clone().any(is_ordered) {
-            notes.push("put in the address that Let's Encrypt may write to".into());
+            notes.push("fill in your contact email for Let's Encrypt".into());
             return Some("acme(\"ops@example.com\")".into());
         }
         let names = origins.by_ref().flat_map(|own| {

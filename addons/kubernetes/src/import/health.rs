@@ -19,7 +19,7 @@ impl WorkloadReader<'_, '_> {
             }
             match self.check(probe, &[readiness, liveness, startup]) {
                 Some(check) => rest.set(setting, check),
-                None => self.note("its probe is left out, because it is for a port that it does not declare"),
+                None => self.note("skipped a probe for an undeclared port"),
             }
         }
     }
@@ -121,7 +121,7 @@ impl WorkloadReader<'_, '_> {
         rest.group("update", "rolling(", &arguments.0, ")");
         match self.drain_seconds() {
             Some(seconds) => rest.set("drain", time(seconds)),
-            None if !is_empty(self.container.at("lifecycle.preStop")) => self.note("lifecycle.preStop is left out"),
+            None if !is_empty(self.container.at("lifecycle.preStop")) => self.note("skipped lifecycle.preStop"),
             None => {}
         }
         let annotation = |name: &str| {

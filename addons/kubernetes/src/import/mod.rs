@@ -89,13 +89,13 @@ pub struct ManifestConversion {
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
     /// A text is not YAML, or its aliases or its depth exceed the parser's budget.
-    #[error("it cannot be read as YAML: {0}")]
+    #[error("invalid YAML: {0}")]
     Syntax(String),
     /// No object runs a container.
-    #[error("it has no Deployment, StatefulSet, DaemonSet, Job, CronJob or Pod with an image")]
+    #[error("found no Deployment, StatefulSet, DaemonSet, Job, CronJob or Pod with an image")]
     NoWorkloads,
     /// The input or the declaration exceeds a limit.
-    #[error("it is too large; import one namespace at a time")]
+    #[error("input is too large; import one namespace at a time")]
     TooLarge,
 }
 
@@ -348,14 +348,14 @@ impl<'a> Project<'a> {
     }
 
     fn general_notes(&self, shared: &SharedParts) -> Vec<String> {
-        let mut notes = vec![format!("declare your machines by node() or pool(); {}", self.nodes_needed())];
+        let mut notes = vec![format!("declare your machines with node() or pool(); {}", self.nodes_needed())];
         notes.extend(shared.secrets.iter().cloned());
         if self
             .workloads
             .iter()
             .any(|own| network::main_container(own.template).at("resources.limits").get("cpu").is_some())
         {
-            notes.push("limits for CPU are left out; a replica may use what others leave".into());
+            notes.push("skipped CPU limits; replicas can burst into idle CPU".into());
         }
         let is_supported = |own: &Manifest| match own.kind.as_str() {
             "ResourceQuota" => self.has_namespaces,
@@ -372,12 +372,12 @@ impl<'a> Project<'a> {
         notes.extend(skipped.into_iter().map(|(kind, names)| {
             let more = match kind {
                 "NetworkPolicy" | "AuthorizationPolicy" => {
-                    "; all can call each other until you declare mesh() and allow()"
+                    "; all traffic is allowed until you declare mesh() and allow()"
                 }
-                "Role" | "ClusterRole" => "; a program that needs the API of Kubernetes will not find it",
+                "Role" | "ClusterRole" => "; workloads will have no Kubernetes API to call",
                 _ => "",
             };
-            format!("{kind} is left out ({}){more}", names.join(", "))
+            format!("skipped {kind} ({}){more}", names.join(", "))
         }));
         notes
     }

@@ -121,7 +121,7 @@ impl Project<'_> {
         }
         match replicas.into_iter().max_by_key(|(_, count)| *count) {
             Some(((port, _), count)) if count > 1 => {
-                format!("a port with a number is the node's, so the replicas with port {port} need {count} nodes")
+                format!("fixed ports are host ports, so the replicas with port {port} need {count} nodes")
             }
             _ => "one may be enough".into(),
         }

@@ -74,7 +74,7 @@ impl WorkloadReader<'_, '_> {
             require.extend(condition(rule).map(|condition| (label(rule.at("key").as_text()), condition)));
         }
         if terms.len() > 1 {
-            self.note("of the alternatives in its node affinity, only the first is carried over");
+            self.note("only the first of its nodeSelectorTerms is imported");
         }
         require.retain(|key, _| !key.ends_with("kubernetes.io/os"));
         rest.group(
@@ -134,7 +134,7 @@ impl WorkloadReader<'_, '_> {
                 let selected: Vec<_> =
                     all.filter(|other| selects(selector, other.template.at("metadata.labels"))).collect();
                 if selected.is_empty() {
-                    self.note(format!("a {field} is left out, because it selects none of these workloads"));
+                    self.note(format!("skipped a {field} that selects no imported workload"));
                 }
                 for other in selected {
                     match (std::ptr::eq(other, self.workload) && argument == "anti_affinity", key) {
@@ -147,7 +147,7 @@ impl WorkloadReader<'_, '_> {
             for term in affinity.at(PREFERRED).as_list().iter().map(|wish| wish.at("podAffinityTerm")) {
                 match argument == "anti_affinity" && selects(term.at("labelSelector"), own) {
                     true => spread.push((label(term.at("topologyKey").as_text()), String::new())),
-                    false => self.note(format!("a preferred {field} is left out")),
+                    false => self.note(format!("skipped a preferred {field}")),
                 }
             }
             rest.group(argument, "[", &others, "]");

@@ -45,7 +45,7 @@ impl<'a> WorkloadReader<'_, 'a> {
                 for source in sources {
                     match self.files(source, path, mount.at("subPath").as_text()) {
                         Some(own) => files.extend(own),
-                        None => self.note(format!("the volume {name} at {path} is left out")),
+                        None => self.note(format!("skipped volume {name} at {path}")),
                     }
                 }
             }
@@ -79,10 +79,10 @@ impl<'a> WorkloadReader<'_, 'a> {
             super::number(self.workload.manifest.yaml.at("spec.replicas")).is_some_and(|count| count > 1);
         if template.is_none() && (has_replicas || self.project.workloads.iter().filter(uses_it).count() > 1) {
             self.note(format!(
-                "the claim {name} was shared, but now each replica has its own data; nfs(shared = True) shares"
+                "PVC {name} was shared, but each replica now has its own volume; use nfs(shared = True) to share data"
             ));
         }
-        self.note("its volumes begin empty; `icefield volume import` fills them");
+        self.note("its volumes start empty; copy data in with `icefield volume import`");
         Some(
             claim
                 .and_then(|claim| size(claim.at("spec.resources.requests.storage").as_text()))
@@ -145,7 +145,7 @@ impl<'a> WorkloadReader<'_, 'a> {
                 Some(workload) if workload.manifest.namespace == self.namespace() => converted += &workload.name,
                 _ => {
                     if workload.is_some() || piece.contains(".svc") {
-                        self.note(format!("nothing answers for the name {piece} in {key}"));
+                        self.note(format!("host name {piece} in {key} will not resolve"));
                     }
                     converted += piece;
                 }

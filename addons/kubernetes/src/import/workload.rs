@@ -111,7 +111,7 @@ impl<'r, 'a> WorkloadReader<'r, 'a> {
     fn program(&mut self, variables: &super::environment::KnownVariables, run: &mut SourceList) {
         let image = self.container.at("image").as_text();
         if image.parse::<ImageReference>().is_err() {
-            self.note("its image has no valid name");
+            self.note("invalid image reference");
         }
         run.0.push(quote(image));
         let mut words = |field: &str| -> Vec<String> {
@@ -136,7 +136,7 @@ impl<'r, 'a> WorkloadReader<'r, 'a> {
         match self.pod.at("runtimeClassName").as_text() {
             "" => {}
             class if class.contains("kata") || class.contains("gvisor") => run.set("isolation", "\"vm\""),
-            class => self.note(format!("the runtime class {class} is left out")),
+            class => self.note(format!("skipped RuntimeClass {class}")),
         }
         if self.pod.at("shareProcessNamespace").as_text() == "true" {
             run.set("init", "True");
@@ -191,7 +191,7 @@ impl<'r, 'a> WorkloadReader<'r, 'a> {
             rest.set("replicas", format!("auto(min = {min}, max = {}, target = {{\"cpu\": {share}}})", max.max(min)));
             if !others.is_empty() {
                 self.note(
-                    "of its autoscaler's metrics, only CPU is carried over; `icefield docs auto` lists the targets",
+                    "only the CPU metric of its HPA is imported; see `icefield docs auto` for other targets",
                 );
             }
         } else if manifest.kind == "DaemonSet" {
@@ -215,7 +215,7 @@ impl<'r, 'a> WorkloadReader<'r, 'a> {
             let zone = Some(spec.at("timeZone").as_text()).filter(|zone| !zone.is_empty());
             let schedule = Schedule { cron: pattern.replace('?', "*"), timezone: zone.unwrap_or("UTC").into() };
             if schedule.timetable().is_err() {
-                self.note("its schedule is not understood");
+                self.note("unsupported cron schedule");
             }
             if spec.at("suspend").as_text() == "true" {
                 self.note("it was suspended, and WILL RUN here");
@@ -229,7 +229,7 @@ impl<'r, 'a> WorkloadReader<'r, 'a> {
             .into_iter()
             .for_each(|seconds| rest.set("deadline", time(seconds.min(30 * 86_400))));
         if ["completions", "parallelism"].iter().any(|field| number(spec.at(field)).is_some_and(|count| count > 1)) {
-            self.note("it runs once, and not several times");
+            self.note("runs once; multiple completions are not supported");
         }
     }
 
@@ -241,7 +241,7 @@ impl<'r, 'a> WorkloadReader<'r, 'a> {
         first(["requests.cpu", "limits.cpu"], cpu).into_iter().for_each(|cpu| rest.set("cpu", cpu));
         let memory = first(["limits.memory", "requests.memory"], size);
         if size(resources.at("limits.memory").as_text()).is_none() {
-            self.note("it had no limit for memory, and has one now");
+            self.note("had no memory limit, but has one now");
         }
         rest.set("memory", memory.unwrap_or_else(|| quote(DEFAULT_MEMORY)));
         let mut others = SourceList::default();
@@ -273,7 +273,7 @@ impl<'r, 'a> WorkloadReader<'r, 'a> {
         rest.group("process", "process(", &process.0, ")");
         if self.needs_root {
             rest.set("user", "\"root\"");
-            self.note("it needs directories of its node, so agents must allow it the user root");
+            self.note("uses hostPath volumes, so agents must allow it to run as root");
         }
     }
 
@@ -288,17 +288,17 @@ impl<'r, 'a> WorkloadReader<'r, 'a> {
         for (part, known) in parts {
             let unknown =
                 part.as_map().iter().filter(|(key, value)| !known.split(' ').any(|own| own == key) && !is_empty(value));
-            self.notes.extend(unknown.map(|(key, _)| format!("{key} is left out")));
+            self.notes.extend(unknown.map(|(key, _)| format!("skipped {key}")));
         }
         for other in self.pod.at("containers").as_list().iter().filter(|other| !std::ptr::eq(*other, self.container)) {
             let [name, image] = ["name", "image"].map(|field| other.at(field).as_text());
             self.note(format!(
-                "the container {name} ({image}) is left out; declare it as a service with affinity, if it is needed"
+                "skipped sidecar {name} ({image}); if you need it, declare it as a service with affinity"
             ));
         }
         for other in self.pod.at("initContainers").as_list() {
             let [name, image] = ["name", "image"].map(|field| other.at(field).as_text());
-            self.note(format!("the init container {name} ({image}) is left out; `after` waits for a service or a job"));
+            self.note(format!("skipped init container {name} ({image}); use `after` to wait for a service or job"));
         }
         if self
             .workload
@@ -307,7 +307,7 @@ impl<'r, 'a> WorkloadReader<'r, 'a> {
             .iter()
             .any(|own| ["LoadBalancer", "NodePort"].contains(&own.yaml.at("spec.type").as_text()))
         {
-            self.note("nothing balances its visitors any more; they reach it at its nodes, or through a gateway()");
+            self.note("no longer has a load balancer; clients connect to its nodes or through a gateway()");
         }
         let others: Vec<&str> = self
             .workload
@@ -318,7 +318,7 @@ impl<'r, 'a> WorkloadReader<'r, 'a> {
             .filter(|name| *name != self.workload.name)
             .collect();
         if !others.is_empty() {
-            self.note(format!("it is no longer found as {}", others.join(", ")));
+            self.note(format!("no longer resolves as {}", others.join(", ")));
         }
         let mut seen = std::collections::BTreeSet::new();
         self.notes.retain(|note| seen.insert(note.clone()));

@@ -70,7 +70,7 @@ impl Compiler<'_> {
         self.findings.differ([(
             service.autoscale.is_some() && autoscale.is_none(),
             "auto(mode)",
-            "nothing is proposed",
+            "no recommendations are produced",
         )]);
         // The number belongs to the autoscaler, if there is one.
         let fixed = autoscale.is_none().then_some(int(*replicas));
@@ -105,7 +105,7 @@ impl Compiler<'_> {
         if update.kind != Strategy::Rolling {
             let next = format!("{}-{}", name.name(), keys::NEXT);
             self.claim(ObjectId::new("Deployment", &self.namespace_of(name), &next));
-            self.findings.differs("update", "replicas on trial are extra ones, and are replaced once more at the end");
+            self.findings.differs("update", "candidate replicas are added on top, and are replaced again after promotion");
         }
         // The pods on trial of a blue/green update serve meanwhile, so one more is not needed.
         let (unavailable, surge) = match update.kind {
@@ -137,7 +137,7 @@ impl Compiler<'_> {
     ) -> apps::StatefulSet {
         self.findings.differ([
             (update.max_unavailable != 1 || update.max_surge > 0, "update", "one replica at a time is replaced"),
-            (workload.unit.is_singleton(), "singleton", "it leaves a lost node only when that node is deleted"),
+            (workload.unit.is_singleton(), "singleton", "only rescheduled off a lost node once that Node is deleted"),
         ]);
         let spec = apps::StatefulSetSpec {
             replicas,
@@ -157,7 +157,7 @@ impl Compiler<'_> {
     fn daemon_set(&mut self, name: &ServiceName, update: &Update, template: PodTemplateSpec) -> apps::DaemonSet {
         // A DaemonSet can have only one of both.
         let surge = if update.max_unavailable == 0 { update.max_surge } else { 0 };
-        self.findings.differ([(surge != update.max_surge, "max_surge", "old replicas end before new ones start")]);
+        self.findings.differ([(surge != update.max_surge, "max_surge", "old replicas stop before new ones start")]);
         let spec = apps::DaemonSetSpec {
             selector: main_selector(name),
             update_strategy: Some(apps::DaemonSetUpdateStrategy {
@@ -177,8 +177,8 @@ impl Compiler<'_> {
     fn job(&mut self, name: &ServiceName, job: &Job, template: PodTemplateSpec) -> Object {
         let Job { schedule, retries, backoff, deadline, after, namespace: _, priority: _, unit: _, rules: _ } = job;
         self.findings.differ([
-            (*backoff != Job::default_backoff(), "backoff", "the first retry comes after ten seconds"),
-            (schedule.is_some() && !after.is_empty(), "after", "scheduled runs wait for nothing"),
+            (*backoff != Job::default_backoff(), "backoff", "the initial backoff is ten seconds"),
+            (schedule.is_some() && !after.is_empty(), "after", "scheduled runs ignore dependencies"),
         ]);
         let revision = template.metadata.as_ref().and_then(|meta| meta.labels.as_ref()?.get(keys::REVISION).cloned());
         let spec = batch::JobSpec {
@@ -212,7 +212,7 @@ impl Compiler<'_> {
             unhealthy_pod_eviction_policy: Some("AlwaysAllow".into()),
             ..Default::default()
         };
-        let effect = "a drain takes one replica down before its replacement runs";
+        let effect = "a drain evicts one replica before its replacement is running";
         self.findings.differ([(update.max_unavailable == 0, "max_unavailable = 0", effect)]);
         self.emit(Object::new(&PodDisruptionBudget {
             metadata: self.meta_of(name, ""),
@@ -225,11 +225,11 @@ impl Compiler<'_> {
         let Autoscale { min, max, target, scale_down_delay, learn, day: _, recommend: _ } = autoscale;
         let is_own = target.requests.is_some() || target.latency.is_some() || target.slo.is_some();
         self.findings.differ([
-            (*learn, "auto(learn)", "the number follows the present load, without forecasts"),
-            (is_own, "auto(target)", "requests, latency and objectives are not measured; CPU counts instead"),
-            (!target.metrics.is_empty(), "auto(target)", "own metrics need an adapter for custom.metrics.k8s.io"),
+            (*learn, "auto(learn)", "scaling is reactive, without forecasts"),
+            (is_own, "auto(target)", "request, latency and SLO targets are not supported; CPU is used instead"),
+            (!target.metrics.is_empty(), "auto(target)", "custom metrics need an adapter for custom.metrics.k8s.io"),
             (*min == 0, "auto(min)", "one replica always runs"),
-            (unit.cpu.millis() == 0, "auto(target)", "a share of no CPU cannot be measured"),
+            (unit.cpu.millis() == 0, "auto(target)", "CPU utilization cannot be measured without a CPU request"),
         ]);
         let cpu = target.cpu.or((is_own || target.metrics.is_empty()).then_some(Autoscale::CPU)).map(|share| {
             let percent = Some(((f64::from(share) * 100.0).round() as i32).max(1));

@@ -24,11 +24,11 @@ impl Compiler<'_> {
         let class = self.options.gateway_class.clone();
         self.findings.differs(
             "gateway()",
-            format!("its proxies, their nodes and their logs are up to the GatewayClass {class}"),
+            format!("proxies, their placement and access logs are managed by GatewayClass {class}"),
         );
         self.findings.differ([
-            (!trusted_proxies.is_empty(), "trusted_proxies", "the settings of the GatewayClass count"),
-            (*connections != Gateway::CONNECTIONS, "connections", "the settings of the GatewayClass count"),
+            (!trusted_proxies.is_empty(), "trusted_proxies", "the GatewayClass's settings apply instead"),
+            (*connections != Gateway::CONNECTIONS, "connections", "the GatewayClass's settings apply instead"),
         ]);
         // The controller names the gateway's own objects like this, and Istio trusts that identity.
         self.claim(ObjectId::new("ServiceAccount", &self.namespace_of(name), &format!("{}-{class}", name.name())));
@@ -85,7 +85,7 @@ impl Compiler<'_> {
             self.findings.differ([(
                 host.starts_with("*."),
                 "route(\"*.…\")",
-                "the star stands for several labels, too",
+                "the wildcard also matches multiple DNS labels",
             )]);
             for (number, rules) in rules.chunks(RULES).enumerate() {
                 let mut route = json!({ "parentRefs": parents, "rules": rules });
@@ -101,7 +101,7 @@ impl Compiler<'_> {
     fn reject_access_control(&mut self, is_open: bool) {
         if !is_open {
             self.findings
-                .reject("route(allow, deny, auth)", "the Gateway API lacks them, so the route would be open to all");
+                .reject("route(allow, deny, auth)", "not supported by the Gateway API, so the route would be open to all");
         }
     }
 
@@ -124,12 +124,12 @@ impl Compiler<'_> {
         } = route;
         self.reject_access_control(clients.is_open() && auth.is_none());
         self.findings.differ([
-            (*http2, "route(http2)", "it holds only for ports that are named grpc"),
-            (max_body.is_some(), "route(max_body)", "bodies are NOT LIMITED"),
-            (rate_limit.is_some(), "route(rate_limit)", "requests are NOT LIMITED"),
-            (*compress, "route(compress)", "answers are not compressed"),
-            (fallback.is_some(), "route(fallback)", "without a replica, the answer is an error"),
-            (timeout.is_some(), "route(timeout)", "it limits the whole answer, and not only its beginning"),
+            (*http2, "route(http2)", "only applies to ports named grpc"),
+            (max_body.is_some(), "route(max_body)", "request body size is NOT LIMITED"),
+            (rate_limit.is_some(), "route(rate_limit)", "requests are NOT RATE LIMITED"),
+            (*compress, "route(compress)", "responses are not compressed"),
+            (fallback.is_some(), "route(fallback)", "the gateway returns an error when no replica is available"),
+            (timeout.is_some(), "route(timeout)", "applies to the whole response, not just its headers"),
         ]);
         let prefix = path.strip_suffix("/*");
         let or_root = |path: &str| if path.is_empty() { "/".to_owned() } else { path.to_owned() };
@@ -153,7 +153,7 @@ impl Compiler<'_> {
             RouteAction::Redirect { url, status } => {
                 filters.push(json!({ "type": "RequestRedirect", "requestRedirect": self.redirect(url, *status) }));
             }
-            RouteAction::Page(_) => self.findings.differs("page()", "the answer is an error without the page"),
+            RouteAction::Page(_) => self.findings.differs("page()", "the gateway returns an error instead of the page"),
         }
         if !filters.is_empty() {
             rule["filters"] = filters.into();
@@ -173,7 +173,7 @@ impl Compiler<'_> {
 
     fn redirect(&mut self, url: &str, status: u16) -> Value {
         let common = if matches!(status, 301 | 308) { 301 } else { 302 };
-        self.findings.differ([(common != status, "redirect(status)", "it is 301 or 302, which every gateway has")]);
+        self.findings.differ([(common != status, "redirect(status)", "mapped to 301 or 302, which every gateway supports")]);
         let mut redirect = json!({ "statusCode": common });
         let mut path = url;
         if let Some((scheme, rest)) = url.split_once("://") {
@@ -187,7 +187,7 @@ impl Compiler<'_> {
             }
         }
         if path.contains(['?', '#']) {
-            self.findings.reject("redirect()", "the Gateway API has no place for a query or a fragment");
+            self.findings.reject("redirect()", "the Gateway API does not support a query or fragment");
         }
         if !path.is_empty() {
             redirect["path"] = json!({ "type": "ReplaceFullPath", "replaceFullPath": path });
@@ -228,7 +228,7 @@ impl Compiler<'_> {
                     AcmeChallenge::Http => {}
                     AcmeChallenge::TlsAlpn => self.findings.differs("acme(challenge)", "cert-manager uses HTTP-01"),
                     AcmeChallenge::Dns(_) => {
-                        self.findings.reject("acme(dns)", "no command can run; give the certificate as a secret")
+                        self.findings.reject("acme(dns)", "DNS hook commands are not supported; provide the certificate as a secret")
                     }
                 }
                 let solver =

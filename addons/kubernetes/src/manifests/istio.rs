@@ -33,7 +33,7 @@ impl Compiler<'_> {
                 Some(_) => {
                     self.findings.reject("network = \"host\"", "Istio cannot protect it; exclude it from the mesh")
                 }
-                None => self.findings.differs("network = \"host\"", "it has no identity, so strict services refuse it"),
+                None => self.findings.differs("network = \"host\"", "it has no mesh identity, so services with strict mTLS reject it"),
             }
             return;
         }
@@ -46,7 +46,7 @@ impl Compiler<'_> {
         if self.options.version.0 >= 29 {
             pod.annotations.insert("sidecar.istio.io/nativeSidecar".into(), "true".into());
         } else {
-            self.findings.reject("--istio sidecar", "it needs Kubernetes 1.29, or programs start before their proxy");
+            self.findings.reject("--istio sidecar", "requires Kubernetes 1.29; otherwise containers start before their sidecar");
         }
     }
 
@@ -78,7 +78,7 @@ impl Compiler<'_> {
         let policy = json!({ "selector": pods, "action": "ALLOW", "rules": rules });
         let mut policy = Object::custom(SECURITY, "AuthorizationPolicy", &meta, policy);
         if mesh.report_only {
-            self.findings.differs("mesh(report)", "calls without a rule are only in the logs of sidecars");
+            self.findings.differs("mesh(report)", "calls that match no rule only appear in sidecar logs");
             policy.set(&["metadata", "annotations", "istio.io/dry-run"], "true");
         }
         self.emit(policy);
@@ -134,7 +134,7 @@ impl Compiler<'_> {
     fn paths(&mut self, pattern: &str) -> Vec<String> {
         let prefix = pattern.strip_suffix("/*");
         if prefix.unwrap_or(pattern).contains(['*', '{', '}']) {
-            self.findings.reject("allow(paths)", format!("Istio would take a part of {pattern} for a wildcard"));
+            self.findings.reject("allow(paths)", format!("Istio would interpret part of {pattern} as a wildcard"));
         }
         prefix.filter(|prefix| !prefix.is_empty()).into_iter().chain([pattern]).map(str::to_owned).collect()
     }
@@ -144,7 +144,7 @@ impl Compiler<'_> {
             return principal(&self.namespace_of(name), name.name());
         }
         let class = &self.options.gateway_class;
-        self.findings.differ([(class != "istio", "allow()", "only a gateway of the class istio has an identity")]);
+        self.findings.differ([(class != "istio", "allow()", "only gateways of class istio have a mesh identity")]);
         // Istio names the ServiceAccount of a gateway like this. No service may take its identity.
         let account = format!("{}-{class}", name.name());
         principal(&self.namespace_of(name), &account)
@@ -160,13 +160,13 @@ impl Compiler<'_> {
                 Some(spec) if self.options.version.0 >= 31 => spec.traffic_distribution = Some("PreferClose".into()),
                 _ => self
                     .findings
-                    .differs("mesh()", "before Kubernetes 1.31, ambient mode does not prefer near replicas"),
+                    .differs("mesh()", "before Kubernetes 1.31, ambient mode has no locality-aware routing"),
             }
         }
         if !sees_requests {
             return self
                 .findings
-                .differs("mesh()", "without a waypoint, replicas that answer with errors keep their share");
+                .differs("mesh()", "without a waypoint there is no outlier detection, so failing replicas keep receiving traffic");
         }
         let policy = json!({
             "loadBalancer": { "simple": "LEAST_REQUEST", "localityLbSetting": { "enabled": true } },

@@ -48,7 +48,7 @@ impl Version {
 
 /// The error for a text that is not a supported [`Version`].
 #[derive(Debug, thiserror::Error)]
-#[error("{0:?} is not a release of Kubernetes from 1.{oldest} on", oldest = Version::OLDEST.0)]
+#[error("invalid Kubernetes version {0:?}: must be 1.{oldest} or later", oldest = Version::OLDEST.0)]
 pub struct InvalidVersion(String);
 
 impl FromStr for Version {
@@ -218,7 +218,7 @@ impl Compiler<'_> {
     /// Takes a name, so that no other object can have it.
     fn claim(&mut self, id: ObjectId) {
         if !self.emitted.insert(id.clone()) {
-            self.findings.reject("name", format!("two objects would be {id}; choose another name"));
+            self.findings.reject("name", format!("two objects would be named {id}; choose another name"));
         }
     }
 
@@ -237,7 +237,7 @@ impl Compiler<'_> {
     fn need_secret(&mut self, user: &ServiceName, secret: &Name, kind: SecretKind) {
         let key = (self.namespace_of(user), secret.clone());
         if *self.manifests.secrets.entry(key).or_insert(kind) != kind {
-            self.findings.reject("secret()", format!("{secret} has two kinds of use, which need two Secrets"));
+            self.findings.reject("secret()", format!("{secret} is used as two different Secret types; use two secrets"));
         }
     }
 
@@ -269,7 +269,7 @@ impl Compiler<'_> {
             hard.insert(format!("requests.{}", keys::resource(resource)), quantity::amount(*amount));
         }
         if !hard.is_empty() {
-            self.findings.differs("quota", "a replica beyond it is refused and tried again, whatever its priority");
+            self.findings.differs("quota", "pods over quota are rejected and retried, regardless of priority");
             let spec = Some(ResourceQuotaSpec { hard: Some(hard), ..Default::default() });
             let metadata = self.meta(Some(name), "icefield");
             self.emit_shared(Object::new(&ResourceQuota { metadata, spec, ..Default::default() }));

@@ -65,7 +65,7 @@ impl Compiler<'_> {
             return;
         }
         let is_fixed = unit.ports.values().any(|port| port.number().is_some());
-        self.findings.differ([(is_fixed, "ports", "a fixed port is open at the Service, and not on the nodes")]);
+        self.findings.differ([(is_fixed, "ports", "fixed ports are exposed on the Service, not on the nodes")]);
         let mut object = core::Service { metadata: self.meta_of(name, ""), spec: Some(spec), status: None };
         self.mesh_policies(name, service, &mut object);
         self.emit(Object::new(&object));
@@ -82,8 +82,8 @@ impl Compiler<'_> {
         self.findings.differ([
             (mesh.locality, "mesh(locality)", "it has no effect"),
             (!has_istio, "mesh()", "without --istio, calls are NOT ENCRYPTED"),
-            (!has_istio && !is_enforced, "allow()", "without --istio, a mesh that is not strict checks nothing"),
-            (!has_istio && is_enforced, "allow()", "it holds only if the cluster's network enforces NetworkPolicy"),
+            (!has_istio && !is_enforced, "allow()", "without --istio, rules are not enforced unless the mesh is strict"),
+            (!has_istio && is_enforced, "allow()", "only effective if the CNI plugin enforces NetworkPolicy"),
             (!has_istio && has_http_rules, "allow(methods, paths)", "without --istio, the caller may send any request"),
         ]);
         let unit = &service.unit;
@@ -111,7 +111,7 @@ impl Compiler<'_> {
         }
         for Allow { caller, port, .. } in &service.allow {
             let labels = if self.is_gateway(caller) {
-                let effect = "a gateway is let in only if its pods are in the gateway's namespace";
+                let effect = "gateway traffic is only allowed if its pods run in the gateway's namespace";
                 self.findings.differ([(!has_istio, "allow()", effect)]);
                 [("gateway.networking.k8s.io/gateway-name".to_owned(), caller.name().to_owned())].into()
             } else {

@@ -125,9 +125,9 @@ impl Compiler<'_> {
         });
         let versions = unless_empty(versions.collect());
         pod.annotations.extend(versions.map(|versions| (keys::SECRET_VERSION.into(), versions.join(","))));
-        let effect = "it is the name of the pod, which is no number";
+        let effect = "holds the pod name instead of a number";
         self.findings.differ([(!has_index, "$ICEFIELD_INDEX", effect)]);
-        let effect = "endpoints have one address, that of a Service, which chooses a replica for each connection";
+        let effect = "endpoints list only the Service address, which load-balances connections across replicas";
         self.findings.differ([(!unit.peers().is_empty(), "uses", effect)]);
         variables
     }
@@ -136,7 +136,7 @@ impl Compiler<'_> {
         let mut limits = BTreeMap::from([("memory".to_owned(), quantity::bytes(unit.memory))]);
         for (resource, amount) in &unit.resources {
             let counterpart = keys::resource(resource);
-            self.findings.differs("resources", format!("nodes must offer {resource} as {counterpart}"));
+            self.findings.differs("resources", format!("nodes must advertise {resource} as {counterpart}"));
             limits.insert(counterpart, quantity::amount(*amount));
         }
         let requests = limits.clone().into_iter().chain([("cpu".to_owned(), quantity::cpu(unit.cpu))]).collect();
@@ -193,9 +193,9 @@ impl Compiler<'_> {
         let drains = !ports.is_empty() && drain.get() > 0;
         let can_sleep = self.options.version.0 >= 30;
         self.findings.differ([
-            (!restart.is_default(), "restart", "replicas are always restarted, after ten seconds to five minutes"),
-            (stop.is_some(), "stop", "the first process gets the image's stop signal"),
-            (drains && !can_sleep, "drain", "before Kubernetes 1.30, replicas end while requests may still arrive"),
+            (!restart.is_default(), "restart", "replicas are always restarted, with a backoff of ten seconds to five minutes"),
+            (stop.is_some(), "stop", "PID 1 receives the image's stop signal"),
+            (drains && !can_sleep, "drain", "before Kubernetes 1.30, replicas terminate without draining"),
         ]);
         let drain = if drains && can_sleep { seconds(*drain) } else { 0 };
         if drain > 0 {
@@ -206,7 +206,7 @@ impl Compiler<'_> {
         pod.spec.termination_grace_period_seconds = Some(i64::from(drain) + i64::from(seconds(*stop_grace)));
         pod.container.termination_message_policy = Some("FallbackToLogsOnError".into());
         if matches!(&workload.unit.run, Run::Container(container) if container.host_network) && !ports.is_empty() {
-            self.findings.differs("network = \"host\"", "all replicas have the same ports, so a node has at most one");
+            self.findings.differs("network = \"host\"", "all replicas use the same host ports, so at most one runs per node");
         }
         match workload.kind {
             WorkloadKind::Job(_) => pod.spec.restart_policy = Some("Never".into()),
@@ -225,7 +225,7 @@ impl Compiler<'_> {
         let account =
             core::ServiceAccount { metadata, automount_service_account_token: Some(false), ..Default::default() };
         if ["default", super::istio::WAYPOINT].contains(&name.name()) {
-            self.findings.reject("name", "the ServiceAccount of this name is the identity of other pods");
+            self.findings.reject("name", "other pods already use the ServiceAccount of this name");
         }
         self.emit(Object::new(&account));
         pod.spec.service_account_name = Some(name.name().into());

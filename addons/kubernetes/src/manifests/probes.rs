@@ -22,7 +22,7 @@ impl Compiler<'_> {
     fn probe(&mut self, setting: &'static str, check: &Health, unit: &Unit, variables: &Variables) -> core::Probe {
         let Health { probe, interval, timeout, threshold, grace: _ } = check;
         let is_fractional = [interval, timeout].iter().any(|time| !time.get().is_multiple_of(1000));
-        self.findings.differ([(is_fractional, setting, "its times are rounded up to seconds")]);
+        self.findings.differ([(is_fractional, setting, "durations are rounded up to whole seconds")]);
         let port = probe.port().and_then(|port| listening_ports(unit).get(port).copied()).map_or(0, i32::from);
         core::Probe {
             period_seconds: Some(seconds(*interval).max(1)),
@@ -38,9 +38,9 @@ impl Compiler<'_> {
             Probe::Http { path, http, port: _ } => {
                 let HttpCheck { method, headers, tls, status, contains, follow: _ } = &**http;
                 self.findings.differ([
-                    (*method != HttpMethod::Get, "http(method)", "the check is a GET"),
-                    (!status.is_empty(), "http(status)", "200 to 399 are healthy"),
-                    (contains.is_some(), "http(contains)", "the body is not looked at"),
+                    (*method != HttpMethod::Get, "http(method)", "the probe always uses GET"),
+                    (!status.is_empty(), "http(status)", "any status from 200 to 399 passes"),
+                    (contains.is_some(), "http(contains)", "the response body is not checked"),
                     (*tls == Some(CheckTls::Verified), "http(tls)", "the certificate is not verified"),
                 ]);
                 let headers =
@@ -55,11 +55,11 @@ impl Compiler<'_> {
                 core::Probe { http_get: Some(action), ..Default::default() }
             }
             Probe::Grpc { tls: Some(_), .. } => {
-                self.findings.differs("grpc(tls)", "only the connection is checked");
+                self.findings.differs("grpc(tls)", "falls back to a TCP probe");
                 core::Probe { tcp_socket, ..Default::default() }
             }
             Probe::Grpc { service, host, .. } => {
-                self.findings.differ([(host.is_some(), "grpc(host)", "the request names the pod's address")]);
+                self.findings.differ([(host.is_some(), "grpc(host)", "the request uses the pod IP as its host")]);
                 let service = (!service.is_empty()).then(|| service.clone());
                 core::Probe { grpc: Some(core::GRPCAction { port, service }), ..Default::default() }
             }
@@ -68,7 +68,7 @@ impl Compiler<'_> {
                 let command: Vec<String> = command.iter().map(|word| variables.expand(word)).collect();
                 if command.iter().any(|word| word.replace("$$", "").contains("$(")) {
                     let reason =
-                        "the kubelet leaves secrets and ICEFIELD_… empty in arguments; let a shell read $$NAME";
+                        "the kubelet does not expand secrets and ICEFIELD_… in probe arguments; use a shell and $$NAME";
                     self.findings.reject("command()", reason);
                 }
                 core::Probe { exec: Some(core::ExecAction { command: Some(command) }), ..Default::default() }

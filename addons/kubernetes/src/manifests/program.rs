@@ -32,7 +32,7 @@ impl Compiler<'_> {
             }
             Run::Exec { .. } => self.findings.reject(
                 "exec()",
-                "a pod does not see the programs of its node; give it package = directory(…), or use nix() or container()",
+                "pods cannot run executables installed on the node; add package = directory(…), or use nix() or container()",
             ),
             Run::Nixos(_) => self.findings.reject("nixos()", "a pod cannot run its own systemd"),
             Run::Microvm(_) => {
@@ -66,11 +66,11 @@ impl Compiler<'_> {
             Image::Nix { .. } => self.closure(workload.unit, pod),
             Image::Archive { .. } | Image::Dockerfile(_) => self.findings.reject(
                 "archive(), dockerfile()",
-                "nodes get images only from registries; push it to one, and name it there",
+                "nodes only pull images from registries; push the image and use its reference",
             ),
         }
         if matches!(image, Image::Registry(reference) if !reference.contains('@')) {
-            self.findings.differs("image", "each node looks up the tag by itself; a digest makes them agree");
+            self.findings.differs("image", "each node resolves the tag independently; pin a digest for consistency");
         }
         if let Some(secret) = credentials {
             self.need_secret(workload.name, secret, SecretKind::RegistryLogin);
@@ -81,7 +81,7 @@ impl Compiler<'_> {
             pod.spec.dns_policy = Some("ClusterFirstWithHostNet".into());
         }
         if !devices.is_empty() {
-            self.findings.reject("devices", "only a device plugin can give one to a pod; ask for it under resources");
+            self.findings.reject("devices", "pods only get devices from a device plugin; request the device in resources");
         }
         // The pause container then is the first process, and reaps orphans.
         pod.spec.share_process_namespace = init.then_some(true);
@@ -92,7 +92,7 @@ impl Compiler<'_> {
                 RuntimeClass { metadata: self.meta(None, &name), handler: handler.into(), ..Default::default() };
             self.emit_shared(Object::new(&class));
             pod.spec.runtime_class_name = Some(name);
-            let effect = format!("nodes need Kata Containers as the runtime {handler}, whose settings count");
+            let effect = format!("nodes need Kata Containers as runtime handler {handler}, whose settings apply");
             self.findings.differs("isolation = \"vm\"", effect);
         }
     }
@@ -107,7 +107,7 @@ impl Compiler<'_> {
                 *program = format!("{}/{path}", DIRECTORIES.package);
             }
         }
-        self.findings.differs("exec()", format!("its files run in the image {}", self.options.base_image));
+        self.findings.differs("exec()", format!("the package runs in the base image {}", self.options.base_image));
         pod.container.image = Some(self.options.base_image.clone());
         pod.container.command = Some(command);
         pod.container.working_dir = Some(DIRECTORIES.package.into());
@@ -206,8 +206,8 @@ impl Compiler<'_> {
         })
         .filter(|context| *context != Default::default());
         self.findings.differ([
-            (!limits.is_empty(), "limits", "those of the container runtime count"),
-            (!capabilities.is_empty() && user != Some(0), "capabilities", "only a program that runs as root gets them"),
+            (!limits.is_empty(), "limits", "the container runtime's defaults apply"),
+            (!capabilities.is_empty() && user != Some(0), "capabilities", "only effective for processes that run as root"),
         ]);
         if let Some(workdir) = workdir.as_deref().map(|workdir| variables.expand(workdir)) {
             let is_own = !workdir.starts_with('/');
@@ -224,7 +224,7 @@ impl Compiler<'_> {
         let number = if account == "root" { Some(0) } else { account.parse::<i32>().ok().filter(|id| *id >= 0) };
         if number.is_none() {
             self.findings
-                .reject("user", format!("Kubernetes takes only numbers for users and groups, not {account:?}"));
+                .reject("user", format!("Kubernetes requires numeric user and group IDs, not {account:?}"));
         }
         number.unwrap_or_default().into()
     }

@@ -239,11 +239,11 @@ impl Record {
             Phase::Waiting => self.begin(main, is_late, *now),
             Phase::Trying if trial.is_some_and(ReplicaCounts::is_complete) => self.enter(Phase::Holding, *now),
             Phase::Trying if is_late && next.is_some() && trial.is_none() => {
-                self.fail("the pods of the last trial do not end; `kubectl get pods` shows them as terminating", *now);
+                self.fail("the previous candidate pods are stuck terminating; see `kubectl get pods`", *now);
             }
             Phase::Trying => self.watch(trial.map_or(0, ReplicaCounts::healthy_new), is_late, *now),
             Phase::Holding | Phase::Switched if !trial.is_some_and(ReplicaCounts::is_complete) => {
-                self.fail("a replica on trial is no longer healthy", *now);
+                self.fail("a candidate replica became unhealthy", *now);
             }
             Phase::Holding => match self.policy.update.kind {
                 Strategy::Canary { wait, .. } | Strategy::BlueGreen { wait, .. }

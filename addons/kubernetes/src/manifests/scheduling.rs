@@ -106,23 +106,23 @@ impl Compiler<'_> {
         pod.spec.tolerations = unless_empty(tolerate.iter().map(toleration).collect());
         pod.spec.priority_class_name = self.priority_class(workload.priority);
 
-        let needs_scheduler = "only the bridge goes by it";
+        let needs_scheduler = "only honored by the Icefield scheduler";
         self.findings.differ([
             (
                 !require.is_empty() || !affinity.is_empty(),
                 "require, affinity",
-                "a rule is checked only when a replica starts, and changing one replaces all replicas",
+                "rules are only checked at scheduling time, and changing one replaces all replicas",
             ),
             (
                 spread.iter().any(|rule| rule.max.is_some_and(|max| max > 1)),
                 "spread(max)",
-                "above 1, it is only a wish, which the bridge follows",
+                "values above 1 are only a preference, honored by the Icefield scheduler",
             ),
             (spread.iter().any(|rule| rule.weight.is_some()), "spread(weight)", needs_scheduler),
             (
                 spread.iter().any(|rule| rule.min_domains.is_some() && rule.max_skew.is_none()),
                 "spread(min_domains)",
-                "max_skew = 1 holds, too",
+                "also implies max_skew = 1",
             ),
             (
                 require.contains_key(icefield_spec::CLOCK_LABEL),
@@ -132,7 +132,7 @@ impl Compiler<'_> {
             (*layout != Layout::Balanced, "layout", needs_scheduler),
             (!talks_to.is_empty(), "talks_to", "it has no effect"),
             (move_cost.is_some(), "move_cost", needs_scheduler),
-            (*gang, "gang", "pods are placed one by one"),
+            (*gang, "gang", "pods are scheduled individually"),
         ]);
         if !matches!(workload.kind, WorkloadKind::Service(service) if service.daemon) {
             let spread =
@@ -149,7 +149,7 @@ impl Compiler<'_> {
     fn affinity_term(&mut self, own: &ServiceName, Affinity { service, label }: &Affinity) -> core::PodAffinityTerm {
         if self.spec.services.get(service).is_some_and(|other| other.unit.run.is_proxy()) {
             self.findings
-                .reject("affinity, anti_affinity", format!("{service} has no pods of Icefield's on Kubernetes"));
+                .reject("affinity, anti_affinity", format!("{service} has no Icefield-managed pods on Kubernetes"));
         }
         core::PodAffinityTerm {
             label_selector: selector(keys::selector(service)),

@@ -123,12 +123,12 @@ impl Compiler<'_> {
         match (&declared.source, workload.kind) {
             (VolumeSource::Host, WorkloadKind::Service(service)) if service.daemon => {
                 let path = format!("/var/lib/icefield/pods/{}/{}/{volume}", self.namespace_of(name), name.name());
-                self.findings.differs("volumes", "a daemon has a directory below /var/lib/icefield/pods of each node");
+                self.findings.differs("volumes", "daemons use a hostPath under /var/lib/icefield/pods on each node");
                 Some(host_path(&path, "DirectoryOrCreate"))
             }
             (VolumeSource::Host, kind) => {
                 let size = if declared.size.is_none() { ", of 1GiB" } else { "" };
-                self.findings.differs("volumes", format!("each is a claim in the default storage class{size}"));
+                self.findings.differs("volumes", format!("each becomes a PVC in the default StorageClass{size}"));
                 let WorkloadKind::Job(_) = kind else { return None };
                 let metadata = self.meta_of(name, &format!("-{volume}"));
                 self.emit(Object::new(&claim(metadata, declared.size)));
@@ -136,7 +136,7 @@ impl Compiler<'_> {
             }
             (VolumeSource::Nfs { server, path, options, shared: _ }, _) => {
                 let read_only = options.split(',').any(|option| option == "ro").then_some(true);
-                let effect = "only \"ro\" counts; the others are those of the node";
+                let effect = "only \"ro\" is honored; the node's defaults apply otherwise";
                 self.findings.differ([(!options.is_empty() && options != "ro", "nfs(options)", effect)]);
                 let nfs = core::NFSVolumeSource { server: server.clone(), path: path.clone(), read_only };
                 Some(core::Volume { nfs: Some(nfs), ..Default::default() })
@@ -144,7 +144,7 @@ impl Compiler<'_> {
             (VolumeSource::Rbd { pool, image, .. }, _) => {
                 let claim = format!("{}-{volume}", name.name());
                 self.findings
-                    .differs("rbd()", format!("make a claim {claim} that Ceph's CSI driver binds to {pool}/{image}"));
+                    .differs("rbd()", format!("create a PVC {claim} that the Ceph CSI driver binds to {pool}/{image}"));
                 Some(claimed(claim))
             }
         }

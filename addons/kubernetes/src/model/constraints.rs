@@ -97,12 +97,12 @@ impl Constraints {
             spread.weight = hint.weight;
         }
         for rule in spec.topology_spread_constraints.iter().flatten().take(MAX_RULES) {
-            own.unsupported_if(!selects(rule.label_selector.as_ref(), labels), "it is spread together with other pods");
+            own.unsupported_if(!selects(rule.label_selector.as_ref(), labels), "its topology spread constraint selects other pods");
             let spread = own.spread(&rule.topology_key);
             if rule.when_unsatisfiable == "DoNotSchedule" {
                 spread.max_skew = u32::try_from(rule.max_skew).ok();
                 // With one node left to it, the scheduler would see a single domain, and refuse the pod.
-                own.unsupported_if(rule.min_domains.is_some(), "it needs a least number of domains");
+                own.unsupported_if(rule.min_domains.is_some(), "it uses minDomains");
                 let mut selector = rule.label_selector.clone().unwrap_or_default();
                 let keys = rule.match_label_keys.iter().flatten().filter_map(|key| labels.get_key_value(key));
                 selector
@@ -154,7 +154,7 @@ impl Constraints {
     }
 
     fn term(&mut self, term: &PodAffinityTerm, namespace: &str) -> PodTerm {
-        self.unsupported_if(term.namespace_selector.is_some(), "its affinity selects namespaces by their labels");
+        self.unsupported_if(term.namespace_selector.is_some(), "its affinity uses a namespaceSelector");
         let namespaces =
             term.namespaces.clone().filter(|all| !all.is_empty()).unwrap_or_else(|| vec![namespace.into()]);
         PodTerm { namespaces, selector: term.label_selector.clone(), label: topology(&term.topology_key) }
@@ -167,12 +167,12 @@ impl Constraints {
             [term] => {
                 // Once the gate is lifted, the fields are the bridge's own choice.
                 let is_gated = spec.scheduling_gates.as_ref().is_some_and(|gates| !gates.is_empty());
-                self.unsupported_if(is_gated && term.match_fields.is_some(), "it names its nodes");
+                self.unsupported_if(is_gated && term.match_fields.is_some(), "it selects nodes by name");
                 for rule in term.match_expressions.iter().flatten() {
                     narrow(self.rules.require.entry(label(&rule.key)).or_default(), rule);
                 }
             }
-            _ => self.unsupported_if(true, "its node affinity has alternatives"),
+            _ => self.unsupported_if(true, "its node affinity has multiple terms"),
         }
         for wish in affinity.preferred_during_scheduling_ignored_during_execution.iter().flatten() {
             let Some([rule]) = wish.preference.match_expressions.as_deref() else { continue };
@@ -189,12 +189,12 @@ impl Constraints {
     fn check_unsupported(&mut self, spec: &PodSpec) {
         let has_claims =
             spec.volumes.iter().flatten().any(|own| own.persistent_volume_claim.is_some() || own.ephemeral.is_some());
-        self.unsupported_if(has_claims, "its volumes decide where it can run");
+        self.unsupported_if(has_claims, "its volumes constrain where it can run");
         let mut ports = spec.containers.iter().flat_map(|container| container.ports.iter().flatten());
-        self.unsupported_if(ports.any(|port| port.host_port.is_some()), "it needs ports of its node");
-        self.unsupported_if(spec.resource_claims.is_some(), "it claims devices");
+        self.unsupported_if(ports.any(|port| port.host_port.is_some()), "it uses host ports");
+        self.unsupported_if(spec.resource_claims.is_some(), "it has resource claims");
         let has_other_gates = spec.scheduling_gates.iter().flatten().any(|gate| gate.name != keys::PLACEMENT);
-        self.unsupported_if(has_other_gates, "another controller decides when it starts");
+        self.unsupported_if(has_other_gates, "it has other scheduling gates");
         let Rules { require, prefer, spread, .. } = &self.rules;
         if require.len() + prefer.len() + spread.len() + self.near.len() + self.far.len() > MAX_RULES {
             *self = Self { unsupported: Some("it has too many rules"), ..Self::default() };

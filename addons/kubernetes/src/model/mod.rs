@@ -90,7 +90,7 @@ fn engine_name(text: &str) -> Name {
 
 fn service_of(pod: &PodFacts) -> ServiceName {
     // A pod that is ending takes room, but is no replica any more.
-    let group = if pod.is_terminating { "ending pods" } else { &pod.group };
+    let group = if pod.is_terminating { "terminating pods" } else { &pod.group };
     ServiceName::new(Some(&engine_name(&pod.id.namespace)), &engine_name(group))
 }
 
@@ -275,7 +275,7 @@ impl Snapshot {
             others.any(|other| selects(Some(selector), &other.labels) != pod.is_spread_with(other))
         };
         let is_mixed =
-            || pod.constraints.counted.iter().any(differs).then_some("its spread counts other pods than its peers");
+            || pod.constraints.counted.iter().any(differs).then_some("its topology spread counts pods of other workloads");
         pod.constraints.unsupported.or_else(is_mixed)
     }
 
@@ -307,7 +307,7 @@ impl Snapshot {
         };
         for pod in self.pods.iter().filter(|pod| is_waiting(pod)) {
             match obstacles.get(pod.uid.as_str()) {
-                Some(reason) => decide(pod, None, format!("left to Kubernetes, because {reason}")),
+                Some(reason) => decide(pod, None, format!("delegated to kube-scheduler because {reason}")),
                 None => decide(pod, pod.move_to.clone(), "moved by a rebalancing".into()),
             }
         }
@@ -321,7 +321,7 @@ impl Snapshot {
             decide(
                 &pods[&unplaced.replica],
                 None,
-                format!("left to Kubernetes, because no node fits: {}", rules.join(", ")),
+                format!("delegated to kube-scheduler because no node fits: {}", rules.join(", ")),
             );
         }
         let mut decisions: Vec<Decision> = decisions.into_values().collect();

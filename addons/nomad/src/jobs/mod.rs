@@ -64,15 +64,15 @@ pub fn compile(spec: &ResolvedSpec, packages: &PackageFiles) -> Result<Jobs, Rej
         .any(|own| own.replicas.is_some() || own.cpu.is_some() || own.memory.is_some() || !own.resources.is_empty());
     writer.findings.differ([
         (true, "cpu", "a core counts as 1,000 MHz"),
-        (has_quota, "namespace()", "its limits do not hold"),
+        (has_quota, "namespace()", "quotas are not enforced"),
         (spec.mesh.is_some(), "mesh(), allow()", "calls are NEITHER ENCRYPTED NOR CHECKED"),
-        (spec.gateways().next().is_some(), "gateway()", "it is left out"),
+        (spec.gateways().next().is_some(), "gateway()", "not supported, so it is skipped"),
     ]);
     let mut jobs: Vec<DeclaredJob> = workloads(spec).map(|workload| writer.job(&workload)).collect();
     jobs.sort_by(|a, b| a.job.id.cmp(&b.job.id));
     for same in jobs.windows(2).filter(|two| two[0].job.id == two[1].job.id) {
         writer.findings.about(&same[1].name);
-        writer.findings.reject("name", format!("{} would be the job {}, too", same[0].name, same[0].job.id));
+        writer.findings.reject("name", format!("{} also maps to job ID {}", same[0].name, same[0].job.id));
     }
     Ok(Jobs { jobs, differences: writer.findings.finish()? })
 }
@@ -120,16 +120,16 @@ impl JobWriter<'_> {
         self.tasks(workload, &mut group);
         if unit.is_singleton() {
             group.disconnect = Some(api::DisconnectStrategy { replace: false });
-            self.findings.differs("singleton", "it leaves a lost node only when a person stops it there");
+            self.findings.differs("singleton", "only rescheduled off a lost node once an operator stops the allocation");
         }
-        let effect = "it becomes 50 more, but stays between 1 and 100; only a difference above 10 preempts";
+        let effect = "offset by 50 and clamped to 1-100; preemption needs a difference above 10";
         self.findings.differ([(priority != 0, "priority", effect)]);
         let (kind, periodic) = match workload.kind {
             WorkloadKind::Service(service) => (self.service(service, &mut group), None),
             WorkloadKind::Job(job) => {
                 self.findings.differ([
-                    (true, "job(deadline)", "a run is not ended when it is over"),
-                    (job.schedule.is_some() && !job.after.is_empty(), "after", "scheduled runs wait for nothing"),
+                    (true, "job(deadline)", "runs that exceed it are not stopped"),
+                    (job.schedule.is_some() && !job.after.is_empty(), "after", "scheduled runs ignore dependencies"),
                 ]);
                 let interval =
                     nanos(job.deadline).max(nanos(job.backoff) * u64::from(job.retries + 1)).max(5_000_000_000);
@@ -173,11 +173,11 @@ impl JobWriter<'_> {
         let interval = (delay * u64::from(attempts + 1)).max(nanos(restart.max_backoff)).max(5_000_000_000);
         group.restart_policy = api::RestartPolicy { attempts, interval, delay, mode };
         self.findings.differ([
-            (!restart.is_default(), "restart", "the pause does not grow, and a replica that gives up is placed anew"),
-            (service.autoscale.is_some(), "replicas = auto()", "the least number runs"),
-            (service.metrics.is_some(), "metrics", "nothing reads them"),
-            (service.daemon, "update", "Nomad's own settings for system jobs count"),
-            (update.max_surge > 0, "max_surge", "old replicas end before new ones start"),
+            (!restart.is_default(), "restart", "the backoff is constant, and a replica that exhausts its attempts is rescheduled"),
+            (service.autoscale.is_some(), "replicas = auto()", "fixed at the minimum replica count"),
+            (service.metrics.is_some(), "metrics", "they are not scraped"),
+            (service.daemon, "update", "Nomad's defaults for system jobs apply"),
+            (update.max_surge > 0, "max_surge", "old replicas stop before new ones start"),
         ]);
         if service.daemon {
             return "system";
@@ -237,12 +237,12 @@ impl JobWriter<'_> {
         }
         let is_limited = spread.iter().any(|rule| rule.max_skew.is_some() || rule.min_domains.is_some());
         self.findings.differ([
-            (!require.is_empty() || !prefer.is_empty(), "require, prefer", "labels are the meta of Nomad's clients"),
+            (!require.is_empty() || !prefer.is_empty(), "require, prefer", "labels map to Nomad client metadata"),
             (require.contains_key(icefield_spec::CLOCK_LABEL), "require clock", "nothing sets meta.clock-error-ns"),
-            (is_limited, "spread(max_skew, min_domains)", "they are only wishes"),
-            (!affinity.is_empty() || !anti_affinity.is_empty(), "affinity, anti_affinity", "they DO NOT HOLD"),
+            (is_limited, "spread(max_skew, min_domains)", "treated as preferences only"),
+            (!affinity.is_empty() || !anti_affinity.is_empty(), "affinity, anti_affinity", "NOT ENFORCED"),
             (!tolerate.is_empty(), "tolerate", "nodes have no taints"),
-            (*layout != Default::default(), "layout", "the cluster's scheduler algorithm counts"),
+            (*layout != Default::default(), "layout", "the cluster's scheduler algorithm applies instead"),
             (!talks_to.is_empty(), "talks_to", "it has no effect"),
             (move_cost.is_some(), "move_cost", "it has no effect"),
             (*gang, "gang", "allocations are placed one by one"),
@@ -304,7 +304,7 @@ impl JobWriter<'_> {
         self.findings.differ([(
             matches!(health.probe, Probe::Grpc { .. }),
             "grpc()",
-            "only the connection is checked",
+            "falls back to a TCP check",
         )]);
         let Probe::Http { path, http, .. } = &health.probe else { return check };
         let looks_closer = !http.status.is_empty() || http.contains.is_some();

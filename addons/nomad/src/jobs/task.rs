@@ -82,7 +82,7 @@ impl JobWriter<'_> {
         }
         for (name, volume) in &unit.volumes {
             let source = format!("{}-{name}", job_id(&self.spec.cluster, workload.name));
-            self.findings.differs("volumes", format!("make the dynamic host volume {source}, one for each replica"));
+            self.findings.differs("volumes", format!("create the dynamic host volume {source}, one per replica"));
             let request = api::VolumeRequest {
                 name: name.to_string(),
                 r#type: "host",
@@ -146,7 +146,8 @@ impl JobWriter<'_> {
                 continue;
             };
             let effect =
-                "endpoints have only the port http or the first one, also of unhealthy replicas; …_HOST is one replica";
+                "endpoints list only the http port (or the first port) and include unhealthy replicas; …_HOST points to a single \
+                 replica";
             self.findings.differs("uses", effect);
             let registered = self.registered(name, port);
             let entry = format!(
@@ -179,7 +180,7 @@ impl JobWriter<'_> {
     /// Returns the template for a secret. Every job may read the Nomad variable with its own name.
     fn secret(&mut self, workload: &Workload<'_>, secret: &Name, filter: &str) -> String {
         let path = format!("nomad/jobs/{}", job_id(&self.spec.cluster, workload.name));
-        self.findings.differs("secret()", format!("it waits for `nomad var put {path} {secret}=…`"));
+        self.findings.differs("secret()", format!("the task blocks until you run `nomad var put {path} {secret}=…`"));
         format!(r#"{{{{with nomadVar "{path}"}}}}{{{{(index . "{secret}").Value{filter}}}}}{{{{end}}}}"#)
     }
 
@@ -204,7 +205,7 @@ impl JobWriter<'_> {
             let Ok(text) = std::str::from_utf8(&file.bytes) else {
                 return self
                     .findings
-                    .reject("directory()", format!("a job can carry only text, which {} is not", file.path));
+                    .reject("directory()", format!("cannot embed binary file {} in a job", file.path));
             };
             task.templates.push(literal(
                 format!("{directory}/{}", file.path),
@@ -218,8 +219,8 @@ impl JobWriter<'_> {
     fn program(&mut self, unit: &Unit, variables: &Variables, task: &mut api::Task) -> Option<api::Task> {
         let process = &unit.process;
         self.findings.differ([
-            (process.group.is_some() || !process.groups.is_empty(), "group, groups", "those of the user count"),
-            (!process.limits.is_empty(), "limits", "those of the driver count"),
+            (process.group.is_some() || !process.groups.is_empty(), "group, groups", "the user's own groups apply"),
+            (!process.limits.is_empty(), "limits", "the task driver's defaults apply"),
             (
                 process.read_only_root && !matches!(unit.run, Run::Container(_)),
                 "read_only_root",
@@ -291,10 +292,10 @@ impl JobWriter<'_> {
         let Image::Registry(image) = &container.image else {
             return self
                 .findings
-                .reject("image", "clients get images only from registries; push it to one, and name it there");
+                .reject("image", "clients only pull images from registries; push the image and use its reference");
         };
         self.findings.differ([
-            (container.credentials.is_some(), "credentials", "the logins of the clients' Docker count"),
+            (container.credentials.is_some(), "credentials", "the Docker credentials of the Nomad clients apply"),
             (container.vm.is_some(), "isolation = \"vm\"", "Docker needs Kata Containers as the runtime kata"),
         ]);
         task.driver = "docker";

@@ -67,12 +67,12 @@ pub(super) struct CircuitArgs {
 fn input(text: &str) -> Result<(String, f64), &'static str> {
     let (name, value) = text.split_once('=').unwrap_or_default();
     let value = value.parse::<f64>().ok().filter(|value| value.is_finite());
-    Ok((name.to_owned(), value.ok_or("write a name and a number, like theta=0.5")?))
+    Ok((name.to_owned(), value.ok_or("expected NAME=NUMBER, like theta=0.5")?))
 }
 
 fn method() -> impl TypedValueParser<Value = Method> {
     let find =
-        |name: String| Method::ALL.into_iter().find(|method| method.name() == name).ok_or("there is no such method");
+        |name: String| Method::ALL.into_iter().find(|method| method.name() == name).ok_or("unknown method");
     PossibleValuesParser::new(Method::ALL.map(Method::name)).try_map(find)
 }
 

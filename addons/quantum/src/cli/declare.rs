@@ -69,7 +69,7 @@ impl Draft {
         namespace: Option<Name>,
         cpu: Cpu,
     ) -> Result<Self, CommandError> {
-        let invalid = |error: icefield_spec::InvalidName| CommandError::caused_by("the run cannot be named", &error);
+        let invalid = |error: icefield_spec::InvalidName| CommandError::caused_by("invalid run name", &error);
         let namespace = match namespace {
             Some(namespace) => namespace,
             None => match Vec::from_iter(client.call(GetCaller, [], &()).await?.namespaces).as_slice() {
@@ -109,7 +109,7 @@ impl Draft {
     pub(super) fn request(&self, shape: &Shape) -> Result<ApplyRequest, CommandError> {
         let mut spec = self.spec.clone();
         let port =
-            Name::new(Gang::PORT).map_err(|error| CommandError::caused_by("the port cannot be named", &error))?;
+            Name::new(Gang::PORT).map_err(|error| CommandError::caused_by("invalid port name", &error))?;
         for service in spec.services.values_mut() {
             service.replicas = shape.replicas;
             service.unit.memory = shape.memory;
@@ -170,7 +170,7 @@ impl Draft {
 /// Returns the name of the secret behind one of a run's files, such as `grover-9ba08ba0-key`.
 fn secret_name(run: &ServiceName, file: &str) -> Result<Name, CommandError> {
     Name::new(&format!("{}-{}", run.name(), stem(file.as_ref())))
-        .map_err(|error| CommandError::caused_by(format!("cannot name the secrets of {run}"), &error))
+        .map_err(|error| CommandError::caused_by(format!("cannot derive secret names for {run}"), &error))
 }
 
 /// Returns the letters and digits at the start of a file's name.
@@ -193,7 +193,7 @@ fn stack_of(run: &ServiceName) -> Option<StackName> {
 /// Returns the full name of a run, which may be given without its namespace.
 pub(super) fn find(spec: &Spec, given: &ServiceName) -> Result<ServiceName, CommandError> {
     let is_meant = |name: &&ServiceName| (*name == given || name.name() == given.as_str()) && is_run(spec, name);
-    let missing = || CommandError::new(format!("there is no run {given}")).hint("`icefield quantum list` shows them");
+    let missing = || CommandError::new(format!("run {given} not found")).hint("`icefield quantum list` shows them");
     spec.services.keys().find(is_meant).cloned().ok_or_else(missing)
 }
 
@@ -219,5 +219,5 @@ pub(super) async fn remove(client: &Client, run: &ServiceName) -> Result<(), Com
     };
     removal
         .await
-        .map_err(|error| error.hint(format!("{run} keeps its room until `icefield quantum stop {run}` succeeds")))
+        .map_err(|error| error.hint(format!("{run} holds its resources until `icefield quantum stop {run}` succeeds")))
 }

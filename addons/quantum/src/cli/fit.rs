@@ -72,10 +72,10 @@ pub(super) async fn choose(
             let mut error = fitting.refusal(replicas).await?;
             if spec.services.keys().any(|name| is_run(&spec, name)) {
                 error = error
-                    .hint("other runs keep their room until their results are fetched; see `icefield quantum list`");
+                    .hint("other runs hold their resources until their results are fetched; see `icefield quantum list`");
             }
             if !reservations.is_empty() {
-                error = error.hint("some room is reserved for expected load; see `icefield status`");
+                error = error.hint("some capacity is reserved for forecast load; see `icefield status`");
             }
             Err(error)
         }
@@ -164,7 +164,7 @@ impl ShapeSearch<'_> {
         let mut error =
             CommandError::new(format!("a circuit of {} does not fit on {on}", count(qubits as u64, "qubit"))).cause(
                 format!(
-                    "the method {} needs {}, and the nodes have {} free in all",
+                    "the method {} needs {}, but the nodes have {} free in total",
                     task.method(),
                     memory(task.memory(qubits, 1)),
                     memory(free.sum()),
@@ -178,7 +178,7 @@ impl ShapeSearch<'_> {
         }
         Ok(match (fits, task.method()) {
             (0, Method::Mps | Method::TensorNetwork | Method::Sparse) => error.hint("lower --memory or --cpu"),
-            (0, _) => error.hint("there is no room for any circuit; lower --cpu, or make room"),
+            (0, _) => error.hint("no capacity for any circuit; lower --cpu, or free up resources"),
             _ if fits == qubits => error.hint("it fits without --replicas"),
             (_, Method::Statevector) => error
                 .cause(format!("{} would fit", count(fits as u64, "qubit")))

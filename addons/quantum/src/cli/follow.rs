@@ -51,7 +51,7 @@ impl Display {
     fn refresh(&mut self) -> Result<(), CommandError> {
         let silent = self.changed.elapsed().as_secs() / STALL_THRESHOLD.as_secs() * STALL_THRESHOLD.as_secs();
         let waiting =
-            self.waiting.clone().or_else(|| (silent > 0).then(|| format!("no step has ended for {silent} s")));
+            self.waiting.clone().or_else(|| (silent > 0).then(|| format!("no progress for {silent} s")));
         let line = render::progress(&self.state, waiting.as_deref());
         if self.live.is_live() {
             return self.live.show(&line);
@@ -80,7 +80,7 @@ pub(super) async fn until_finished(client: &Client, run: &ServiceName) -> Result
     let timeout = setting(TIMEOUT).unwrap_or(u32::MAX);
     let end = tokio::select! {
         () = tokio::time::sleep(Duration::from_secs(timeout.into()) + GRACE) => {
-            Ok(RunState::Failed(format!("the simulation has not ended within {timeout} s")))
+            Ok(RunState::Failed(format!("the simulation timed out after {timeout} s")))
         }
         end = states(client, run, &display) => end,
         end = replicas(client, run, size, &display) => end,
@@ -142,7 +142,7 @@ async fn states(client: &Client, run: &ServiceName, display: &RefCell<Display>) 
                 }
                 if part.ends_with(b"\n") {
                     let state: RunState = serde_json::from_slice(&std::mem::take(&mut line)).map_err(|error| {
-                        CommandError::caused_by(format!("the state of {run} cannot be read"), &error)
+                        CommandError::caused_by(format!("cannot read the state of {run}"), &error)
                     })?;
                     if state.is_final() {
                         return Ok(state);
@@ -172,7 +172,7 @@ async fn replicas(
     loop {
         let status = statuses.next(Duration::from_secs(1)).await;
         let status = status
-            .map_err(|error| error.hint(format!("the run goes on; `icefield quantum result {run}` waits for it")))?;
+            .map_err(|error| error.hint(format!("the run continues; wait for it with `icefield quantum result {run}`")))?;
         if let Some(status) = status {
             let service = status.services.iter().find(|service| service.name == *run && service.desired > 0);
             let ServiceStatus { replicas, desired, .. } =
@@ -182,8 +182,8 @@ async fn replicas(
             }
             if let Some(replica) = replicas.iter().find(|replica| replica.restarts >= MAX_RESTARTS) {
                 let index = replica.index;
-                let how = replica.message.as_deref().unwrap_or("it gave no reason");
-                return Ok(RunState::Failed(format!("replica {index} has ended {} times: {how}", replica.restarts)));
+                let how = replica.message.as_deref().unwrap_or("no reason reported");
+                return Ok(RunState::Failed(format!("replica {index} exited {} times: {how}", replica.restarts)));
             }
             let runs = |state| matches!(state, ReplicaState::Running | ReplicaState::Healthy);
             let mut display = display.borrow_mut();

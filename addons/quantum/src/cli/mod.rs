@@ -223,7 +223,7 @@ async fn conclude(client: &Client, run: &ServiceName, end: RunState, json: bool)
     let result = match end {
         RunState::Done(outcome) => print(&outcome, json).map(|()| Ok(0))?,
         RunState::Failed(reason) => Err(CommandError::new(format!("the run has failed: {reason}"))),
-        RunState::Connecting | RunState::Running(_) => Err(CommandError::new("the run has not ended")),
+        RunState::Connecting | RunState::Running(_) => Err(CommandError::new("the run has not finished")),
     };
     declare::remove(client, run).await?;
     result

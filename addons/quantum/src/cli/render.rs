@@ -35,7 +35,7 @@ fn size(task: &Task) -> String {
 pub(super) fn check(task: &Task) -> String {
     let flow = match task.program().flow {
         ControlFlow::Unitary => "the measurements come last",
-        ControlFlow::MidCircuit => "measurements or resets in between, so it gives only counts",
+        ControlFlow::MidCircuit => "mid-circuit measurements or resets, so it gives only counts",
         ControlFlow::Dynamic => "loops or computations on measured bits, so it gives only counts, on one replica",
     };
     let needed = memory(task.memory(task.program().qubits, 1));
@@ -59,7 +59,7 @@ pub(super) fn progress(state: &RunState, waiting: Option<&str>) -> String {
         if waiting.is_none() && *done < 1.0 {
             parts.extend(seconds_left.map(|left| format!("about {} left", span(left))));
         }
-        parts.extend(resumed.map(|share| format!("went on from {}", percent(share))));
+        parts.extend(resumed.map(|share| format!("resumed from {}", percent(share))));
         if saved != resumed {
             parts.extend(saved.map(|share| format!("checkpoint at {}", percent(share))));
         }
@@ -155,7 +155,7 @@ pub(super) fn runs(runs: &[(&ServiceStatus, Option<Stage>)], spec: &Spec) -> Str
     if runs.is_empty() {
         return "There are no runs. `icefield quantum run FILE.qasm` starts one.\n".into();
     }
-    let mut table = Table::new(["RUN", "STAGE", "REPLICAS", "MEMORY OF EACH", "NODES"]);
+    let mut table = Table::new(["RUN", "STAGE", "REPLICAS", "MEMORY PER REPLICA", "NODES"]);
     for (run, stage) in runs {
         let stage = match stage {
             None => "unknown".to_owned(),

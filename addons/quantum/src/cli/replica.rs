@@ -58,5 +58,5 @@ fn gang() -> Result<Gang, CommandError> {
 
 fn variable<T: FromStr>(name: &str) -> Result<T, CommandError> {
     let value = std::env::var(name).ok().and_then(|value| value.parse().ok());
-    value.ok_or_else(|| CommandError::new(format!("{name} is not set as an agent sets it")))
+    value.ok_or_else(|| CommandError::new(format!("{name} is missing or invalid; this command must be started by an agent")))
 }

@@ -83,7 +83,7 @@ impl Links {
     pub(crate) fn transfer(&self, sends: &[(usize, &[u8])], receives: Vec<(usize, &mut [u8])>) -> io::Result<()> {
         let Some((runtime, broken)) = &self.driver else { return Ok(()) };
         let link = |peer: usize| &self.others[peer - usize::from(peer > self.rank)];
-        let lost = |peer: usize, error| io::Error::other(format!("the connection to replica {peer} broke: {error}"));
+        let lost = |peer: usize, error| io::Error::other(format!("lost connection to replica {peer}: {error}"));
         let writes = sends.iter().map(|(peer, bytes)| async move {
             let mut writer = link(*peer).1.lock().await;
             async { writer.write_all(bytes).await.and(writer.flush().await) }.await.map_err(|error| lost(*peer, error))
@@ -134,7 +134,7 @@ impl Links {
     pub(crate) fn gather_each<T: Pod>(&self, own: &[T], most: usize) -> io::Result<Vec<Vec<T>>> {
         let counts: Vec<usize> = self.gather(&[own.len() as u64])?.into_iter().map(|count| count as usize).collect();
         if counts.iter().any(|count| *count > most) {
-            return Err(io::Error::other("a replica is out of step"));
+            return Err(io::Error::other("a replica is out of sync"));
         }
         let mut all = self.gather_counted(own, &counts)?.into_iter();
         Ok(counts.iter().map(|count| all.by_ref().take(*count).collect()).collect())

@@ -92,7 +92,7 @@ impl Network {
         let (lower, higher) = tokio::select! {
             others = others => others?,
             // Replica 0 sends nothing until all are ready, so this is the end of its connection.
-            _ = first.read_u8() => return Err(io::Error::other("replica 0 has given up this attempt")),
+            _ = first.read_u8() => return Err(io::Error::other("replica 0 aborted this attempt")),
         };
         first.write_u8(1).await?;
         first.flush().await?;
@@ -119,6 +119,6 @@ fn random_attempt() -> io::Result<u64> {
     rustls::crypto::ring::default_provider()
         .secure_random
         .fill(&mut bytes)
-        .map_err(|_| io::Error::other("no randomness"))?;
+        .map_err(|_| io::Error::other("cannot generate random bytes"))?;
     Ok(u64::from_ne_bytes(bytes).max(NO_ATTEMPT + 1))
 }

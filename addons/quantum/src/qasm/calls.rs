@@ -54,7 +54,7 @@ impl Caller {
 impl Lowering<'_> {
     /// Records `def NAME(PARAMETERS) -> TYPE { BODY }`.
     pub(super) fn define(&mut self, head: &[Token], body: &[Statement]) -> Result<(), QasmError> {
-        let malformed = || head[0].error("this is not a subroutine").hint("write def NAME(TYPE NAME, …) -> TYPE { … }");
+        let malformed = || head[0].error("invalid subroutine definition").hint("write def NAME(TYPE NAME, …) -> TYPE { … }");
         let (parameters, end) = group(head, 2, "(").ok_or_else(malformed)?;
         let parameters: Option<Vec<Declaration>> = items(parameters).into_iter().map(Declaration::parse).collect();
         let result = match &head[end..] {
@@ -77,7 +77,7 @@ impl Lowering<'_> {
     /// Writes `return VALUE`.
     pub(super) fn leave(&mut self, tokens: &[Token], scope: &Scope) -> Result<(), QasmError> {
         let keyword = &tokens[0];
-        let caller = scope.caller.as_ref().ok_or_else(|| keyword.error("this `return` is in no subroutine"))?;
+        let caller = scope.caller.as_ref().ok_or_else(|| keyword.error("`return` outside of a subroutine"))?;
         if caller.is_in_loop {
             return Err(keyword.error("a `return` in a loop is not supported").hint("return after the loop"));
         }
@@ -148,7 +148,7 @@ impl Lowering<'_> {
             let name = &rest[at];
             let Some(subroutine) = self.subroutines.get(&name.text).cloned() else {
                 return Err(name
-                    .error(format!("`{}` is extern, and a simulation has nothing outside of it to call", name.text))
+                    .error(format!("`{}` is extern and cannot be called in a simulation", name.text))
                     .hint("define it with `def`"));
             };
             let call = if at == 0 || !rest[at - 1].is("@") { group(rest, at + 1, "(") } else { None };

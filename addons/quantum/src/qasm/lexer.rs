@@ -90,7 +90,7 @@ pub(super) fn scan(text: &str, file: &Rc<str>) -> Result<Vec<Token>, QasmError> 
         } else if rest.starts_with("//") || is_annotation {
             line_end()
         } else if let Some(comment) = rest.strip_prefix("/*") {
-            comment.find("*/").ok_or_else(|| QasmError::new(&at, "this comment never ends"))? + 4
+            comment.find("*/").ok_or_else(|| QasmError::new(&at, "unterminated comment"))? + 4
         } else {
             0
         };
@@ -107,7 +107,7 @@ pub(super) fn scan(text: &str, file: &Rc<str>) -> Result<Vec<Token>, QasmError> 
             rest.find('\n').unwrap_or(rest.len())
         } else if first == '"' || first == '\'' {
             let end = rest[1..].find([first, '\n']).filter(|end| rest[1 + end..].starts_with(first));
-            end.ok_or_else(|| QasmError::new(&at, "this string never ends"))? + 2
+            end.ok_or_else(|| QasmError::new(&at, "unterminated string"))? + 2
         } else if is_in_word(first) {
             rest.find(|c| !is_in_word(c)).unwrap_or(rest.len())
         } else {

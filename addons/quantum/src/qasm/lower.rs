@@ -233,9 +233,9 @@ impl Lowering<'_> {
     /// Refuses a faulty statement, or leaves it out if the file is read leniently.
     fn tolerate(&mut self, fault: QasmError) -> Result<(), QasmError> {
         if !self.file.lenient {
-            return Err(fault.hint("mend the line; --lenient leaves such lines out"));
+            return Err(fault.hint("fix the line, or skip such lines with --lenient"));
         }
-        let message = format!("{}, so this line and any like it are left out", fault.message);
+        let message = format!("{}, so this line and any like it are skipped", fault.message);
         if self.warnings.len() < MAX_WARNINGS && self.warnings.iter().all(|warning| warning.message != message) {
             self.warnings.push(QasmError { message, ..fault });
         }

@@ -40,9 +40,9 @@ impl Sources {
         }
         let mut bytes = Vec::new();
         fs::File::open(path)?.take(self.bytes_left + 1).read_to_end(&mut bytes)?;
-        let too_large = || io::Error::other(format!("a program may have {} MiB with its includes", MAX_BYTES >> 20));
+        let too_large = || io::Error::other(format!("a program may be at most {} MiB with its includes", MAX_BYTES >> 20));
         self.bytes_left = self.bytes_left.checked_sub(bytes.len() as u64).ok_or_else(too_large)?;
-        String::from_utf8(bytes).map_err(|_| io::Error::other("it is not text in UTF-8"))
+        String::from_utf8(bytes).map_err(|_| io::Error::other("invalid UTF-8"))
     }
 
     fn add(&mut self, path: &Path, text: &str, depth: usize) -> Result<(), QasmError> {
@@ -54,7 +54,7 @@ impl Sources {
             }
             let name = tokens.next().filter(|name| name.text.starts_with(['"', '\'']));
             let (Some(name), true) = (name, tokens.next().is_some_and(|end| end.is(";"))) else {
-                return Err(token.error("this is not an include").hint("write include \"FILE\";"));
+                return Err(token.error("invalid include statement").hint("write include \"FILE\";"));
             };
             let name = &name.text[1..name.text.len() - 1];
             if !STANDARD.contains(&name) {
@@ -66,7 +66,7 @@ impl Sources {
 
     fn include(&mut self, include: &Token, path: &Path, depth: usize) -> Result<(), QasmError> {
         if depth > MAX_DEPTH {
-            return Err(include.error("the includes go in a circle, or are nested too deeply"));
+            return Err(include.error("includes are cyclic or nested too deeply"));
         }
         // One message for both cases, so that it does not tell which files exist outside.
         let Some(real) = path.canonicalize().ok().filter(|real| real.starts_with(&self.root)) else {

@@ -55,7 +55,7 @@ fn one<'a>(tokens: &'a [Token], depth: usize, statements: &mut Vec<Statement>) -
         "if" | "while" | "switch" => after_group(tokens, 1),
         "for" => end_of_loop_head(tokens),
         "def" | "gate" | "box" | "case" | "default" | "cal" | "defcal" => Some(until(tokens, "{")?),
-        "else" => return Err(first.error("this `else` follows no `if`")),
+        "else" => return Err(first.error("`else` without `if`")),
         _ => {
             let end = until(tokens, ";")?;
             statements.extend((end > 0).then(|| Statement::Simple(tokens[..end].to_vec())));
@@ -112,7 +112,7 @@ fn until(tokens: &[Token], end: &str) -> Result<usize, QasmError> {
         at = match &*token.text {
             text if text == end => return Ok(at),
             "(" | "[" | "{" => after_group(tokens, at).ok_or_else(|| unclosed(token))?,
-            ")" | "]" | "}" => return Err(token.error(format!("this `{}` closes nothing", token.text))),
+            ")" | "]" | "}" => return Err(token.error(format!("unmatched `{}`", token.text))),
             _ => at + 1,
         };
     }

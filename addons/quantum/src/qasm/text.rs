@@ -117,7 +117,7 @@ impl Lowered {
     fn explain(&self, error: &PrismError) -> QasmError {
         let (line, message) = match error {
             PrismError::Parse { line, message } if is_wrong_width(message) => {
-                (*line, "an argument has another number of qubits than the subroutine declares".to_owned())
+                (*line, "an argument has a different number of qubits than the subroutine declares".to_owned())
             }
             // The column is that of the rewritten text.
             PrismError::Parse { line, message } => {

@@ -27,14 +27,14 @@ pub enum SimulationError {
     #[error(transparent)]
     Interrupted(#[from] io::Error),
     /// A shot did not end.
-    #[error("{place} has not ended after {} steps of one shot, so it is taken to be endless", shots::MAX_STEPS)]
+    #[error("{place} did not terminate within {} steps of one shot; assuming an infinite loop", shots::MAX_STEPS)]
     InfiniteLoop {
         /// The loop.
         place: String,
     },
     /// The state has outgrown its memory.
     #[error(
-        "the state does not fit into its memory: {operation} needs {required} {unit}, and there is room for {limit}"
+        "the state does not fit in memory: {operation} needs {required} {unit}, but the limit is {limit}"
     )]
     TooLarge {
         /// The operation of the library.
@@ -99,7 +99,7 @@ pub(crate) fn run(
             Ok(error) => SimulationError::Interrupted(*error),
             Err(other) => {
                 let text = other.downcast_ref::<&str>().copied().or(other.downcast_ref::<String>().map(String::as_str));
-                SimulationError::Crashed(text.unwrap_or("it gave no reason").to_owned())
+                SimulationError::Crashed(text.unwrap_or("no reason reported").to_owned())
             }
         })
     })
