@@ -355,7 +355,7 @@ impl<'c, 'v> Arg<'c, 'v> {
             let entries = self.entries(|_, entry| entry.json_within(depth + 1, special))?;
             return Some(Json::Object(entries.into_iter().collect::<Map<_, _>>()));
         }
-        self.mismatch("text, a number, True, False, None, a list or a dictionary", None)
+        self.mismatch("a string, a number, True, False, None, a list or a dictionary", None)
     }
 }
 
@@ -385,8 +385,8 @@ fn describe(value: Value<'_>) -> String {
         "NoneType" => "None".into(),
         "string" => "text".into(),
         "int" => "a whole number".into(),
-        "float" if number(value).is_some_and(|number| !number.is_finite()) => format!("{value}, which is no number"),
-        "float" => "a number with a fraction".into(),
+        "float" if number(value).is_some_and(|number| !number.is_finite()) => format!("{value}, which is not a number"),
+        "float" => "a float".into(),
         "bool" => value.to_str(),
         "dict" => "a dictionary".into(),
         other => format!("a {other}"),
@@ -401,5 +401,5 @@ fn name_help(text: &str) -> Option<String> {
         .map(|c| if c.is_ascii_alphanumeric() { c.to_ascii_lowercase() } else { '-' })
         .collect();
     let name = mapped.trim_matches('-');
-    Name::new(name).ok().map(|name| format!("{:?} would do", name.as_str()))
+    Name::new(name).ok().map(|name| format!("try {:?}", name.as_str()))
 }

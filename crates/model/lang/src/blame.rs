@@ -36,7 +36,7 @@ pub(crate) fn blame(declarations: &Declarations, problem: &Problem) -> Option<Re
         let ProblemSource { kind, origin, field, key } = problem_source(declarations, path)?;
         let key = key.map(|key| Step::Value(key.to_owned()));
         let steps = parameter(kind, field).into_iter().chain(key).collect();
-        Some(("the other is here".into(), Location { site: Rc::clone(&origin.site), steps }))
+        Some(("conflicts with this".into(), Location { site: Rc::clone(&origin.site), steps }))
     });
     report.clue = clue(&report.message).map(|clue| (clue, component_sites.map(|(_, site)| Rc::clone(site)).collect()));
     Some(Ok(report))

@@ -92,7 +92,7 @@ impl<'c, 'v> Call<'c, 'v> {
                 Some(_) => {
                     let message = format!("{name:?} is given twice");
                     let report = Report::new(self.location(Step::Named(name.into())), message);
-                    self.session.report(report.label("it is the first argument already"));
+                    self.session.report(report.label("already passed as the first argument"));
                 }
                 None => self.report_unknown(name),
             }
@@ -109,15 +109,15 @@ impl<'c, 'v> Call<'c, 'v> {
             .map(|parameter| parameter.name)
             .collect();
         let help = match self.doc.parameters.get(at) {
-            Some(parameter) => format!("give it by name, like {} = …", parameter.name),
+            Some(parameter) => format!("pass it as a keyword argument, like {} = …", parameter.name),
             None => format!("write {}", self.doc.signature()),
         };
         let message = match positional.as_slice() {
-            [] => format!("{}() takes no arguments by position", self.doc.name),
+            [] => format!("{}() takes no positional arguments", self.doc.name),
             [one] => format!("{}() takes only {one:?} by position", self.doc.name),
             some => format!("{}() takes only {some:?} by position", self.doc.name),
         };
-        let label = "too many arguments without a name";
+        let label = "too many positional arguments";
         self.session.report(Report::new(self.location(Step::Positional(at)), message).label(label).help(help));
     }
 
@@ -128,12 +128,12 @@ impl<'c, 'v> Call<'c, 'v> {
             _ if name == "image" && known.clone().any(|name| name == "run") => {
                 "write run = container(\"IMAGE\")".to_owned()
             }
-            _ if name == "time" && ["node", "pool"].contains(&self.doc.name) => "time belongs to its base()".to_owned(),
+            _ if name == "time" && ["node", "pool"].contains(&self.doc.name) => "time is an argument of base()".to_owned(),
             _ if is_of_service && ["container", "microvm"].contains(&self.doc.name) => {
-                format!("{name} belongs to service()")
+                format!("{name} is an argument of service()")
             }
             Some(near) => format!("did you mean {near:?}?"),
-            None => format!("{}() knows {}", self.doc.name, known.collect::<Vec<_>>().join(", ")),
+            None => format!("{}() accepts {}", self.doc.name, known.collect::<Vec<_>>().join(", ")),
         };
         let report = Report::new(self.location(Step::Named(name.into())), format!("unknown argument {name:?}"));
         self.session.report(report.label(format!("{}() has no such argument", self.doc.name)).help(help));

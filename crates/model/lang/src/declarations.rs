@@ -69,7 +69,7 @@ impl Origin {
 
 impl Default for Declarations {
     fn default() -> Self {
-        let stand_in = Name::new("cluster").expect("a constant that is a name");
+        let stand_in = Name::new("cluster").expect("the constant is a valid name");
         Self {
             spec: Spec::empty(stand_in),
             cluster: None,
@@ -166,9 +166,9 @@ impl Declarations {
         let most = call.session.limits.declarations;
         self.count += 1;
         if self.count > most {
-            let message = format!("more than {most} things are declared");
+            let message = format!("more than {most} objects are declared");
             let report = Report::new(Location::callee(&call.site), message);
-            call.session.report(report.help("declare machines that are alike as one pool".to_owned()));
+            call.session.report(report.help("declare identical machines as one pool".to_owned()));
         }
         self.count <= most
     }
@@ -184,9 +184,9 @@ impl Declarations {
         let full = declared.full_name(&name);
         if let Some(first) = self.origins.get(&(kind, full.clone())) {
             let step = Step::Parameter { name: "name", position: 0 };
-            let message = format!("there is a {} {:?} already", kind.word(), full.as_str());
+            let message = format!("duplicate {} {:?}", kind.word(), full.as_str());
             let mut report = Report::new(call.location(step.clone()), message).label("declared a second time");
-            report.related = Some(("the first is here".into(), Location::at(&first.site, step)));
+            report.related = Some(("first declared here".into(), Location::at(&first.site, step)));
             call.session.report(report.help("give one of them another name".to_owned()));
             return;
         }
@@ -220,8 +220,8 @@ impl Declarations {
     /// Sets the cluster's name and lease. Reports a second call.
     pub(crate) fn name_cluster(&mut self, call: &Call<'_, '_>, name: Option<Name>, lease: Option<Millis>) {
         if let Some(first) = &self.cluster {
-            let mut report = Report::new(Location::callee(&call.site), "the cluster has a name already");
-            report.related = Some(("it was named here".into(), Location::callee(first)));
+            let mut report = Report::new(Location::callee(&call.site), "cluster() was already called");
+            report.related = Some(("the first call is here".into(), Location::callee(first)));
             call.session.report(report.help("keep one of the two calls".to_owned()));
             return;
         }

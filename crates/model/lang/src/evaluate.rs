@@ -78,7 +78,7 @@ pub(crate) fn evaluate_for(
         && let Some(place) = current_location(root, loader, vars, limits)
     {
         limit.place = Some(place);
-        limit.label = Some("it was still busy here".to_owned());
+        limit.label = Some("evaluation stopped here".to_owned());
     }
     diagnostics.iter_mut().for_each(Diagnostic::tidy);
     let files = session.files.take();
@@ -109,7 +109,7 @@ fn validate(session: &Session<'_>, root: &str) {
     let of_templates = icefield_template::check_templates(&mut session.declarations.borrow_mut().spec);
     let declarations = session.declarations.borrow();
     if declarations.cluster.is_none() && session.team.is_none() && !declarations.incomplete {
-        let message = format!("{root} does not name the cluster");
+        let message = format!("{root} does not call cluster()");
         session.diagnose(Diagnostic::error(message).with_help("start the file with a line like: cluster(\"shop\")"));
     }
     let mut problems = match session.team {
@@ -147,9 +147,9 @@ fn unread_vars(session: &Session<'_>) -> Vec<Diagnostic> {
         let help = match nearest(name, read.iter().map(String::as_str)) {
             Some(near) => format!("did you mean -D {near}={value}?"),
             None if read.is_empty() => format!("read it in a file: var({name:?})"),
-            None => format!("they read {}", read.iter().map(String::as_str).collect::<Vec<_>>().join(", ")),
+            None => format!("known variables: {}", read.iter().map(String::as_str).collect::<Vec<_>>().join(", ")),
         };
-        let diagnostic = Diagnostic::error(format!("-D {name}={value} is read by no file")).with_help(help);
+        let diagnostic = Diagnostic::error(format!("-D {name}={value} is not used by any file")).with_help(help);
         Diagnostic { level: Level::Warning, ..diagnostic }
     });
     diagnostics.collect()

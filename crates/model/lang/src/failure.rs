@@ -39,11 +39,11 @@ fn explain(session: &Session<'_>, kind: &ErrorKind, text: &str) -> Diagnostic {
 fn limit(session: &Session<'_>, kind: &ErrorKind, text: &str) -> Option<Diagnostic> {
     if matches!(kind, ErrorKind::StackOverflow(_)) {
         let message = format!("function calls nest deeper than {}", session.limits.depth);
-        return Some(Diagnostic::error(message).with_help("does a function call itself without end?"));
+        return Some(Diagnostic::error(message).with_help("check for infinite recursion"));
     }
     if text.contains("ticks has been exceeded") {
         let message = format!("the evaluation takes more than {} steps", session.limits.steps);
-        return Some(Diagnostic::error(message).with_help("does a loop go on far longer than meant?"));
+        return Some(Diagnostic::error(message).with_help("check for a runaway loop"));
     }
     if text.contains("Heap memory limit") {
         return Some(out_of_memory(session.limits.memory));
@@ -54,7 +54,7 @@ fn limit(session: &Session<'_>, kind: &ErrorKind, text: &str) -> Option<Diagnost
 /// Returns the error for an evaluation that exceeds its memory limit.
 pub(crate) fn out_of_memory(limit: u64) -> Diagnostic {
     let message = format!("the evaluation needs more than {} MiB of memory", limit >> 20);
-    Diagnostic::error(message).with_help("does a list or a text grow, or a loop go on, far beyond what was meant?")
+    Diagnostic::error(message).with_help("check for a runaway loop, or a list or string that grows without bound")
 }
 
 /// Explains a syntax error. The parser's messages name tokens of its grammar, but people think of brackets and commas.
@@ -63,7 +63,7 @@ fn syntax(text: &str) -> Diagnostic {
     let within_brackets =
         ["')'", "']'", "'}'"].iter().any(|bracket| text.ends_with(&format!("expected symbol {bracket}")));
     let help = if text.contains("reserved keyword") {
-        Some("Starlark is a small Python: functions, if, for; but no import, class, while or try")
+        Some("Starlark is a subset of Python: it has def, if and for, but no import, class, while or try")
     } else if text.contains("expected symbol ':'") {
         Some("a line that starts with def, for, if or else ends with \":\"")
     } else if text.contains("new line") {
@@ -71,9 +71,9 @@ fn syntax(text: &str) -> Diagnostic {
     } else if within_brackets {
         Some("is a comma missing before it?")
     } else if text.contains("indentation block") {
-        Some("what belongs to the line above starts further to the right than that line")
+        Some("indent the body of the block")
     } else if text.contains("string literal") {
-        Some("is its closing quote missing? a text over several lines stands in three quotes")
+        Some("is the closing quote missing? multi-line strings need triple quotes")
     } else {
         None
     };
@@ -88,7 +88,7 @@ fn reword(text: &str) -> Diagnostic {
         return Diagnostic::error(match ticked.first() {
             Some(name) if text.contains("extra named") => format!("{function}() has no argument {name:?}"),
             Some(name) if text.starts_with("Missing") => format!("{function}() needs {name:?}"),
-            _ if text.contains("extra positional") => format!("{function}() is given more arguments than it takes"),
+            _ if text.contains("extra positional") => format!("too many arguments for {function}()"),
             _ => lower_first(text),
         });
     }
@@ -100,14 +100,14 @@ fn reword(text: &str) -> Diagnostic {
         });
     }
     if text == "Immutable" {
-        return Diagnostic::error("this can no longer be changed")
-            .with_help("what a file loads stays as it is; make a copy: list(…), dict(…)");
+        return Diagnostic::error("cannot modify a frozen value")
+            .with_help("loaded values are immutable; copy with list(…) or dict(…)");
     }
     if text.contains("referenced before assignment")
         && let Some(name) = ticked.first()
     {
-        return Diagnostic::error(format!("{name:?} is used before it has a value"))
-            .with_help("move the line that gives it a value further up");
+        return Diagnostic::error(format!("{name:?} is used before assignment"))
+            .with_help("move the assignment above this line");
     }
     // The interpreter's message may contain a suggestion.
     let (message, near) =
@@ -115,7 +115,7 @@ fn reword(text: &str) -> Diagnostic {
     let help = if let Some(near) = near {
         Some(format!("did you mean {}", near.replace('`', "\"")))
     } else if message.contains("`+` not supported") && ticked.contains(&"string") {
-        Some("make the other one text too: str(…)".into())
+        Some("convert the other operand with str(…)".into())
     } else {
         None
     };

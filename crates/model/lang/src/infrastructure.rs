@@ -82,7 +82,7 @@ pub(crate) fn check_infrastructure(session: &Session<'_>) {
         && let Some(reference) = find_reference(&declarations.spec.canonical_json())
     {
         let error =
-            Diagnostic::error(format!("only Terraform knows {reference}, so services and bases cannot have it"));
-        session.diagnose(error.with_help("hand it over as a secret: env = {\"URL\": terraform_output(\"url\", …)}"));
+            Diagnostic::error(format!("{reference} is only known after Terraform runs, so services and bases cannot use it"));
+        session.diagnose(error.with_help("pass it as a secret: env = {\"URL\": terraform_output(\"url\", …)}"));
     }
 }

@@ -48,20 +48,20 @@ fn explain(failure: &WorkerError, limits: &Limits) -> Diagnostic {
     let (message, help) = match failure {
         WorkerError::OutOfMemory => return out_of_memory(limits.memory),
         WorkerError::NotStarted(error) => {
-            return Diagnostic::error(format!("cannot start the evaluation's process: {error}"));
+            return Diagnostic::error(format!("cannot start the evaluation worker: {error}"));
         }
         WorkerError::TimedOut => (
-            format!("the evaluation takes longer than {} s", limits.time.as_secs_f64()),
-            "does a loop, a range or a text grow far beyond what was meant?",
+            format!("the evaluation timed out after {} s", limits.time.as_secs_f64()),
+            "check for a runaway loop, or a huge range or string",
         ),
         WorkerError::TooDeep => (
             "the file nests too deeply to be evaluated".into(),
-            "does an expression go on for thousands of operators or brackets? give parts of it a name",
+            "split expressions with thousands of operators or brackets into variables",
         ),
         WorkerError::TooLong => {
-            (format!("the spec is larger than {} MiB", MAX_RESPONSE_BYTES >> 20), "declare machines that are alike as one pool")
+            (format!("the spec is larger than {} MiB", MAX_RESPONSE_BYTES >> 20), "declare identical machines as one pool")
         }
-        WorkerError::Killed => ("the evaluation was killed".into(), "did somebody do so, or is the machine out of memory?"),
+        WorkerError::Killed => ("the evaluation was killed".into(), "check whether a user or the OOM killer sent the signal"),
         WorkerError::Crashed { .. } => {
             (format!("the evaluation failed: {failure}"), "this is a bug in Icefield; please report it with the file")
         }

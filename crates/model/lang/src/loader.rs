@@ -11,7 +11,7 @@ pub trait Loader {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LoadError {
     /// The file does not exist.
-    #[error("there is no such file")]
+    #[error("no such file")]
     Missing,
     /// The path leads to a directory.
     #[error("it is a directory")]
@@ -20,7 +20,7 @@ pub enum LoadError {
     #[error("it is not a regular file")]
     Special,
     /// A symbolic link leads out of the root file's directory.
-    #[error("a symbolic link leads out of the directory")]
+    #[error("a symlink points outside the project directory")]
     Outside,
     /// The file is too large.
     #[error("it is larger than {} MiB", .limit >> 20)]
@@ -29,7 +29,7 @@ pub enum LoadError {
         limit: u64,
     },
     /// The file is not text.
-    #[error("it is not UTF-8 text (byte {at})")]
+    #[error("not UTF-8 (invalid byte at offset {at})")]
     NotText {
         /// The offset of the first invalid byte.
         at: usize,
@@ -47,7 +47,7 @@ impl LoadError {
             Self::Directory => Some("name a file in it"),
             Self::Outside => Some("copy the file into the directory"),
             Self::TooLarge { .. } => Some("split it, or generate what it lists by a loop"),
-            Self::NotText { .. } => Some("is it really the file you mean? save it as UTF-8"),
+            Self::NotText { .. } => Some("check the path, or save the file as UTF-8"),
             Self::Special | Self::Unreadable(_) => None,
         }
     }
@@ -71,7 +71,7 @@ pub(crate) enum InvalidPath {
     Empty,
     #[error("the path is absolute")]
     Absolute,
-    #[error("the path leads out of the directory")]
+    #[error("the path is outside the project directory")]
     Escapes,
     #[error("the path names a directory")]
     Directory,

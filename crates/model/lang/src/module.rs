@@ -75,11 +75,11 @@ impl<'a> Modules<'a> {
         let message = match from {
             Some(from) => {
                 let cycle: Vec<&str> = self.loading[from..].iter().map(String::as_str).chain([path]).collect();
-                format!("files load each other in a circle: {}", cycle.join(" → "))
+                format!("load cycle: {}", cycle.join(" → "))
             }
-            None => format!("more than {} files load each other", Self::MAX_LOADS),
+            None => format!("load() nests deeper than {} files", Self::MAX_LOADS),
         };
-        let help = "move what both need into a file of its own";
+        let help = "move the shared definitions into a separate file";
         self.diagnose_at(load_site, Diagnostic::error(message).with_help(help));
     }
 
@@ -115,7 +115,7 @@ impl<'a> Modules<'a> {
         if let Some(bracket) = brackets.too_deep {
             let message = format!("brackets nest deeper than {MAX_BRACKETS}");
             self.session
-                .diagnose(source.error(bracket, message).with_help("give inner parts a name, one after the other"));
+                .diagnose(source.error(bracket, message).with_help("extract inner expressions into variables"));
             return None;
         }
         let ast = match AstModule::parse(&source.path, source.text.clone(), &dialect()) {
@@ -146,9 +146,9 @@ impl<'a> Modules<'a> {
         for used in &undefined {
             let known = used.known.iter().copied().chain(self.global_names.iter().map(String::as_str));
             let help = match (used.name, nearest(used.name, known)) {
-                ("null" | "nil", _) => Some("the empty value is called None".to_owned()),
+                ("null" | "nil", _) => Some("the null value is None".to_owned()),
                 (_, Some(near)) => Some(format!("did you mean {near:?}?")),
-                (_, None) => Some("define it first, load() it, or put it in quotes if it is text".to_owned()),
+                (_, None) => Some("define it first, load() it, or quote it if it is a string".to_owned()),
             };
             let error = source.error(range(used.span), format!("unknown name {:?}", used.name));
             self.session.diagnose(Diagnostic { help, ..error });
@@ -191,7 +191,7 @@ impl<'a> Modules<'a> {
             Err(error) => {
                 let help = match error {
                     InvalidPath::Absolute | InvalidPath::Escapes => {
-                        "files can load what is in the first file's directory, or below it"
+                        "only files inside the project directory can be loaded"
                     }
                     InvalidPath::Empty | InvalidPath::Directory => "name a file, like \"lib.star\"",
                 };
@@ -287,7 +287,7 @@ impl<'a> Modules<'a> {
 
 fn unclosed(source: &Source, bracket: Range<usize>) -> Diagnostic {
     let error =
-        source.error(bracket, "a bracket is never closed").with_help("is its end missing, or that of one within it?");
+        source.error(bracket, "a bracket is never closed").with_help("is a closing bracket missing, here or in a nested expression?");
     Diagnostic { label: Some("opened here".into()), ..error }
 }
 

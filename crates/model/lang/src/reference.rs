@@ -52,13 +52,13 @@ impl<'v> StarlarkValue<'v> for ReferenceValue {
 
     fn at(&self, index: Value<'v>, heap: Heap<'v>) -> starlark::Result<Value<'v>> {
         let index = index.to_repr();
-        let invalid = || std::io::Error::other(format!("{index} is not an index that {self} can have"));
+        let invalid = || std::io::Error::other(format!("invalid index {index} for {self}"));
         self.then(&format!("[{index}]"), heap).ok_or_else(|| starlark::Error::new_other(invalid()))
     }
 
     fn iterate_collect(&self, _heap: Heap<'v>) -> starlark::Result<Vec<Value<'v>>> {
         let advice =
-            "only Terraform will know this list; a resource that refers to each_machine() exists once for each machine";
+            "cannot iterate over a Terraform reference; use each_machine() to create one resource per machine";
         Err(starlark::Error::new_other(std::io::Error::other(advice)))
     }
 

@@ -42,5 +42,5 @@ pub(crate) fn ignored_note(file: &Spec, infrastructure: &Infrastructure) -> Opti
         ("terraform()", infrastructure.uses_terraform()),
     ];
     let kinds: Vec<&str> = kinds.into_iter().filter_map(|(kind, is_there)| is_there.then_some(kind)).collect();
-    (!kinds.is_empty()).then(|| format!("left out, because the fleet declares them: {}", kinds.join(", ")))
+    (!kinds.is_empty()).then(|| format!("ignored because only the fleet's stack declares them: {}", kinds.join(", ")))
 }

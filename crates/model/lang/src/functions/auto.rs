@@ -33,38 +33,40 @@ pub(crate) static AUTO: Function = Function {
         summary: "A number of replicas that follows the load, or their cpu or memory that follows their use. `icefield service forecast` and \
                   `icefield status` show what the cluster expects, and why it acts.",
         parameters: &[
-            optional("min", "2", "None", "The least: by default 1 replica, \"10m\" of cpu, or \"64MiB\" of memory."),
+            optional("min", "2", "None", "The minimum. Defaults to 1 replica, \"10m\" of cpu, or \"64MiB\" of memory."),
             optional(
                 "max",
                 "40",
                 "None",
-                "The most: by default 4 cores, or \"8GiB\" of memory. Required for replicas.",
+                "The maximum. Defaults to 4 cores or \"8GiB\" of memory. Required for replicas.",
             ),
             optional(
                 "start",
                 "\"1GiB\"",
                 "None",
-                "The cpu or memory of a new service: by default \"100m\" or \"256MiB\". Others begin with what they have.",
+                "The initial cpu or memory of a new service; defaults to \"100m\" or \"256MiB\". Existing services start from \
+                 their current size.",
             ),
             optional(
                 "target",
                 "{\"cpu\": 0.7}",
                 "{\"cpu\": 0.8}",
-                "The load of each replica: \"cpu\" as a share of the service's cpu, \"requests\" a second, \"latency\" of 99 % of them, the \
-                 name of an \"slo\", or the value of an own metric such as \"queue_length\". Of several, the one that needs most decides.",
+                "The target load per replica: \"cpu\" utilization as a fraction of the service's cpu, \"requests\" per second, p99 \
+                 \"latency\", the name of an \"slo\", or a custom metric such as \"queue_length\". With several targets, the \
+                 highest replica count wins.",
             ),
             optional(
                 "scale_down_delay",
                 "\"15m\"",
                 "\"5m\"",
-                "The longest time for which replicas stay after they were last needed.",
+                "The maximum time to keep replicas after they were last needed.",
             ),
-            optional("day", "\"1h\"", "\"24h\"", "The time after which the load repeats itself."),
+            optional("day", "\"1h\"", "\"24h\"", "The period of the load's seasonality, for forecasts."),
             optional(
                 "learn",
                 "False",
                 "True",
-                "False for the plain rule for replicas alone: no forecasts, and no other rule that would have done better.",
+                "False to scale replicas reactively only, without forecasts or switching to a better-performing policy.",
             ),
             optional("mode", "\"recommend\"", "\"act\"", "\"act\" makes changes; \"recommend\" only proposes them."),
         ],
@@ -93,7 +95,7 @@ fn written(arg: &Arg<'_, '_>) -> Option<String> {
 }
 
 fn auto(arg: &Arg<'_, '_>, wanted: &str) -> Option<Auto> {
-    arg.component(&format!("{wanted}, or made by auto()"), |component| match component {
+    arg.component(&format!("{wanted}, or auto()"), |component| match component {
         Component::Auto(auto) => Some(*auto),
         _ => None,
     })
@@ -108,10 +110,10 @@ pub(super) fn replicas(arg: &Arg<'_, '_>) -> Option<Autoscale> {
         number.or_else(|| arg.reject(refusal, None))
     };
     if auto.start.is_some() {
-        return arg.reject("start of auto() is for cpu and memory", "replicas begin at min".to_owned());
+        return arg.reject("start of auto() only applies to cpu and memory", "replicas begin at min".to_owned());
     }
     let Some(max) = &auto.max else {
-        return arg.reject("auto() needs the most replicas", "write auto(max = 10)".to_owned());
+        return arg.reject("auto() requires max for replicas", "write auto(max = 10)".to_owned());
     };
     let usual = Autoscale::new(number("min", auto.min.as_deref().unwrap_or("1"))?, number("max", max)?);
     Some(Autoscale {
@@ -133,7 +135,7 @@ where
     let auto = auto(arg, "an amount")?;
     if auto.target.is_some() || auto.scale_down_delay.is_some() || auto.learn.is_some() {
         return arg
-            .reject("target, scale_down_delay and learn of auto() are for replicas", "leave them out here".to_owned());
+            .reject("target, scale_down_delay and learn of auto() only apply to replicas", "leave them out here".to_owned());
     }
     let read = |name: &str, text: &Option<String>| match text.as_deref().map(T::from_str).transpose() {
         Ok(amount) => Some(amount),
@@ -157,7 +159,7 @@ fn target(arg: &Arg<'_, '_>) -> Option<LoadTarget> {
             "slo" => target.slo = Some(value.name()?),
             "memory" => {
                 return value.reject(
-                    "more replicas do not make each one need less memory",
+                    "cannot scale on memory: adding replicas does not reduce per-replica usage",
                     "use \"cpu\" or \"requests\"".to_owned(),
                 );
             }

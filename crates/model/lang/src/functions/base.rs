@@ -40,7 +40,8 @@ pub(crate) static BASE: Function = Function {
                 "root",
                 "\"debian.tar\"",
                 "None",
-                "The root file system of another Linux to make images of, instead of NixOS: a tar archive or a directory. Such a base has no other settings but time.",
+                "A non-NixOS root file system (tar archive or directory) to build images from. Cannot be combined with any setting \
+                 except time.",
             ),
             optional(
                 "image",
@@ -52,7 +53,7 @@ pub(crate) static BASE: Function = Function {
                 "unmanaged",
                 "True",
                 "False",
-                "True if something else deploys its nodes' system, so that `icefield apply` leaves that alone.",
+                "True if another tool manages the nodes' OS, so `icefield apply` does not touch it.",
             ),
             optional(
                 "system",
@@ -64,7 +65,8 @@ pub(crate) static BASE: Function = Function {
                 "update",
                 "rolling(max_unavailable = 2)",
                 "None",
-                "The strategy for updating its nodes, zone by zone: rolling() or canary(). By default one node is first, then one at a time, and each must be healthy for 30s within 10m.",
+                "The node update strategy, applied zone by zone: rolling() or canary(). Defaults to one canary node, then one node \
+                 at a time; each must be healthy for 30s within 10m.",
             ),
             optional(
                 "health",
@@ -87,7 +89,7 @@ pub(crate) static BASE: Function = Function {
         let base = Base {
             packages: call.field_or("packages", Vec::new(), |arg| arg.items(|item| item.text())),
             time: call.field("time", |arg| {
-                arg.component("a way to keep time, like ntp([\"0.pool.ntp.org\"])", |component| match component {
+                arg.component("a time source, like ntp([\"0.pool.ntp.org\"])", |component| match component {
                     Component::Time(time) => Some(time),
                     _ => None,
                 })

@@ -10,14 +10,14 @@ const IMAGE: ParameterDoc = optional(
     "image",
     "\"12345\"",
     "None",
-    "The cloud's id of the pool's image, instead of the image that is named CLUSTER-POOL. Machines that exist keep theirs.",
+    "The cloud image ID; defaults to the image named CLUSTER-POOL. Existing machines keep their image.",
 );
 const DISK: ParameterDoc = optional("disk", "\"80GiB\"", "\"40GiB\"", "The size of the disk.");
 const SETTINGS: ParameterDoc = optional(
     "settings",
     "{}",
     "{}",
-    "Further arguments of the machine's resource in Terraform. They win over Icefield's.",
+    "Extra arguments for the machine's Terraform resource. They override the generated ones.",
 );
 const SUBNET: ParameterDoc =
     optional("subnet", "\"subnet-1\"", "None", "The id of the subnet, instead of the default one.");
@@ -25,7 +25,7 @@ const SUBNET: ParameterDoc =
 pub(crate) static HETZNER: Function = Function {
     doc: FunctionDoc {
         name: "hetzner",
-        summary: "Servers of Hetzner Cloud, for machine = of a pool.",
+        summary: "Provisions a pool as Hetzner Cloud servers.",
         parameters: &[
             required("type", "\"cx32\"", "The server type."),
             required("location", "\"fsn1\"", "The location."),
@@ -43,7 +43,7 @@ pub(crate) static HETZNER: Function = Function {
 pub(crate) static AWS: Function = Function {
     doc: FunctionDoc {
         name: "aws",
-        summary: "Instances of Amazon EC2, for machine = of a pool. The region is that of provider(\"aws\").",
+        summary: "Provisions a pool as Amazon EC2 instances, in the region of provider(\"aws\").",
         parameters: &[required("type", "\"m7i.large\"", "The instance type."), SUBNET, IMAGE, DISK, SETTINGS],
         example: "pool(\"web\", count = 3, machine = aws(type = \"m7i.large\"))",
     },
@@ -56,7 +56,7 @@ pub(crate) static AWS: Function = Function {
 pub(crate) static GCP: Function = Function {
     doc: FunctionDoc {
         name: "gcp",
-        summary: "Instances of Google Compute Engine, for machine = of a pool. The project is that of provider(\"google\").",
+        summary: "Provisions a pool as Google Compute Engine instances, in the project of provider(\"google\").",
         parameters: &[
             required("type", "\"n2-standard-4\"", "The machine type."),
             required("zone", "\"europe-west3-a\"", "The zone."),
@@ -77,13 +77,13 @@ pub(crate) static GCP: Function = Function {
 pub(crate) static AZURE: Function = Function {
     doc: FunctionDoc {
         name: "azure",
-        summary: "Virtual machines of Microsoft Azure, each with a network interface, for machine = of a pool.",
+        summary: "Provisions a pool as Azure VMs, each with a network interface.",
         parameters: &[
             required("type", "\"Standard_D4s_v5\"", "The size."),
             required("location", "\"westeurope\"", "The location."),
             required("resource_group", "\"shop\"", "The name of the resource group."),
             required("subnet", "\"/subscriptions/…\"", "The id of the subnet."),
-            required("ssh_key", "\"ssh-ed25519 AAAA…\"", "A public SSH key. Azure makes no machine without one."),
+            required("ssh_key", "\"ssh-ed25519 AAAA…\"", "An SSH public key, which Azure requires."),
             IMAGE,
             DISK,
             SETTINGS,
@@ -101,7 +101,7 @@ pub(crate) static AZURE: Function = Function {
 pub(crate) static PROXMOX: Function = Function {
     doc: FunctionDoc {
         name: "proxmox",
-        summary: "Virtual machines on a host of Proxmox VE, for machine = of a pool.",
+        summary: "Provisions a pool as VMs on a Proxmox VE host.",
         parameters: &[
             required("host", "\"pve\"", "The name of the Proxmox node."),
             required("cores", "4", "The number of cores."),
@@ -136,13 +136,13 @@ pub(crate) static PROXMOX: Function = Function {
 pub(crate) static TERRAFORM_MACHINE: Function = Function {
     doc: FunctionDoc {
         name: "terraform_machine",
-        summary: "Machines of any other provider of Terraform, for machine = of a pool.",
+        summary: "Provisions a pool with any other Terraform provider.",
         parameters: &[
             positional("type", "\"digitalocean_droplet\"", "The type of the resource."),
             positional(
                 "settings",
                 "{\"user_data\": each_machine(\"web\").user_data}",
-                "Its arguments. One of them must hand the machine its user data.",
+                "The resource's arguments. One of them must pass the machine's user data.",
             ),
         ],
         example: "provider(\"digitalocean\", source = \"digitalocean/digitalocean\")\n\

@@ -14,7 +14,7 @@ pub(crate) static CLUSTER: Function = Function {
                 "lease",
                 "\"10s\"",
                 "None",
-                "The time that a node may be silent before it is declared lost; by default 2s.",
+                "How long a node may miss heartbeats before it is marked lost; defaults to 2s.",
             ),
         ],
         example: "cluster(\"shop\")",
@@ -34,5 +34,5 @@ fn lease(arg: &Arg<'_, '_>) -> Option<Millis> {
     if (least..=most).contains(&lease) {
         return Some(lease);
     }
-    arg.reject(format!("a lease is from {least} to {most} long, not {lease}"), None)
+    arg.reject(format!("lease must be from {least} to {most}, not {lease}"), None)
 }

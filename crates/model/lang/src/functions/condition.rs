@@ -14,7 +14,7 @@ const MAX: ParameterDoc = positional("max", "7", "The highest allowed number.");
 pub(crate) static EXISTS: Function = Function {
     doc: FunctionDoc {
         name: "exists",
-        summary: "A condition of require: the node has the label, whatever its value.",
+        summary: "Matches nodes that have the label, with any value. For use in require.",
         parameters: &[],
         example: "require = {\"disk\": exists()}",
     },
@@ -24,7 +24,7 @@ pub(crate) static EXISTS: Function = Function {
 pub(crate) static ABSENT: Function = Function {
     doc: FunctionDoc {
         name: "absent",
-        summary: "A condition of require: the node does not have the label.",
+        summary: "Matches nodes that do not have the label. For use in require.",
         parameters: &[],
         example: "require = {\"old\": absent()}",
     },
@@ -34,7 +34,7 @@ pub(crate) static ABSENT: Function = Function {
 pub(crate) static NOT_IN: Function = Function {
     doc: FunctionDoc {
         name: "not_in",
-        summary: "A condition of require: the label has none of these values. A node without the label matches, too.",
+        summary: "Matches nodes where the label is absent or has none of these values. For use in require.",
         parameters: &[positional("values", "[\"c\"]", "The values.")],
         example: "require = {\"zone\": not_in([\"c\"])}",
     },
@@ -48,7 +48,7 @@ pub(crate) static NOT_IN: Function = Function {
 pub(crate) static AT_LEAST: Function = Function {
     doc: FunctionDoc {
         name: "at_least",
-        summary: "A condition of require: the label's value is a whole number, and not below this.",
+        summary: "Matches nodes where the label is an integer of at least min. For use in require.",
         parameters: &[MIN],
         example: "require = {\"generation\": at_least(3)}",
     },
@@ -62,8 +62,8 @@ pub(crate) static AT_LEAST: Function = Function {
 pub(crate) static AT_MOST: Function = Function {
     doc: FunctionDoc {
         name: "at_most",
-        summary: "A condition of require: the label's value is a whole number, and not above this. For \"clock\", it is the \
-                  largest error that the node's clock may have: \"1ms\", \"200us\" or another step of 1, 2 and 5.",
+        summary: "Matches nodes where the label is an integer of at most max. For use in require. For \"clock\", max is the clock's error \
+         bound: \"1ms\", \"200us\" or another value of the 1-2-5 series.",
         parameters: &[MAX],
         example: "require = {\"generation\": at_most(7)}",
     },
@@ -80,7 +80,7 @@ pub(crate) static AT_MOST: Function = Function {
 pub(crate) static BETWEEN: Function = Function {
     doc: FunctionDoc {
         name: "between",
-        summary: "A condition of require: the label's value is a whole number from one to the other, both included.",
+        summary: "Matches nodes where the label is an integer from min to max, inclusive. For use in require.",
         parameters: &[MIN, MAX],
         example: "require = {\"generation\": between(3, 7)}",
     },
@@ -110,9 +110,9 @@ fn condition(label: &str, arg: &Arg<'_, '_>) -> Option<(String, Condition)> {
         return arg.items(|item| item.text()).map(|values| (label.to_owned(), Condition::one_of(values)));
     }
     if let Some(help) = arg.with_quotes() {
-        return arg.mismatch("text, a list of texts or a condition", Some(help));
+        return arg.mismatch("a string, a list of strings or a condition", Some(help));
     }
-    let wanted = "text, a list of texts, or made by exists(), absent(), not_in(), at_least(), at_most() or between()";
+    let wanted = "a string, a list of strings, exists(), absent(), not_in(), at_least(), at_most() or between()";
     let is_condition = |component: &Component| matches!(component, Component::Condition(_) | Component::ClockError(_));
     match arg.component(wanted, |component| Some(component).filter(is_condition))? {
         Component::Condition(condition) => Some((label.to_owned(), condition)),
@@ -120,7 +120,7 @@ fn condition(label: &str, arg: &Arg<'_, '_>) -> Option<(String, Condition)> {
             Some((CLOCK_LABEL.to_owned(), Condition { at_most: most.get().try_into().ok(), ..Condition::default() }))
         }
         _ => arg.reject(
-            format!("the label {label:?} cannot be compared with a time"),
+            format!("label {label:?} cannot be compared with a duration"),
             "did you mean \"clock\"?".to_owned(),
         ),
     }

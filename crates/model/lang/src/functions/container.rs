@@ -14,38 +14,38 @@ use crate::loader::{resolve, resolve_directory};
 pub(crate) static CONTAINER: Function = Function {
     doc: FunctionDoc {
         name: "container",
-        summary: "Runs a container. `icefield apply` pulls or builds its image, pins the digest, and gives it to the cluster. \
-                  Limits, a read-only root and the working directory are in process().",
+        summary: "Runs an OCI container. `icefield apply` pulls or builds the image, pins its digest, and uploads it to the cluster. Use \
+         process() for rlimits, a read-only root and the working directory.",
         parameters: &[
             positional(
                 "image",
                 "\"docker.io/library/nginx:1.29\"",
                 "The image: its name in a registry, archive(), dockerfile(), or nix() for a closure without an image.",
             ),
-            optional_positional("command", "[\"nginx\"]", "[]", "The command, instead of the image's own."),
-            optional("entrypoint", "[\"/bin/sh\", \"-c\"]", "None", "The entry point, instead of the image's own."),
-            optional("user", "\"1000:1000\"", "None", "The user within the container, instead of the image's own."),
+            optional_positional("command", "[\"nginx\"]", "[]", "Overrides the image's CMD."),
+            optional("entrypoint", "[\"/bin/sh\", \"-c\"]", "None", "Overrides the image's ENTRYPOINT."),
+            optional("user", "\"1000:1000\"", "None", "Overrides the image's USER."),
             optional(
                 "publish",
                 "{\"http\": 80}",
                 "{}",
-                "The numbers of the service's ports within the container, if they are not those on the node.",
+                "Container ports by port name, where they differ from the host ports.",
             ),
-            optional("network", "\"host\"", "\"own\"", "\"own\", or \"host\" for the network of the node."),
+            optional("network", "\"host\"", "\"own\"", "\"own\" for a private network namespace, or \"host\" for host networking."),
             optional(
                 "mounts",
                 "{\"/var/lib/data\": \"data\"}",
                 "{}",
                 "Directories by their path in the container: the name of a volume, directory(), fetch() or node_path().",
             ),
-            optional("tmpfs", "[\"/tmp\"]", "[]", "Empty directories in memory."),
-            optional("devices", "[\"/dev/fuse\"]", "[]", "Devices of the node. The service needs user = \"root\"."),
-            optional("init", "True", "False", "Start a small init first, which passes signals on and reaps orphans."),
+            optional("tmpfs", "[\"/tmp\"]", "[]", "Paths at which to mount an empty tmpfs."),
+            optional("devices", "[\"/dev/fuse\"]", "[]", "Host devices to pass through. Requires user = \"root\" on the service."),
+            optional("init", "True", "False", "Run a minimal init as PID 1 to forward signals and reap zombies."),
             optional(
                 "credentials",
                 "secret(\"registry\")",
                 "None",
-                "A secret with the login for the registry, as `podman login --authfile` writes it.",
+                "A secret with registry credentials, in the format of `podman login --authfile`.",
             ),
             optional(
                 "isolation",
@@ -71,21 +71,21 @@ pub(crate) static CONTAINER: Function = Function {
 pub(crate) static DOCKERFILE: Function = Function {
     doc: FunctionDoc {
         name: "dockerfile",
-        summary: "An image for container() that `podman build` makes, on the machine that runs `icefield apply`.",
+        summary: "Builds an image for container() with `podman build`, on the machine that runs `icefield apply`.",
         parameters: &[
             positional(
                 "context",
                 "\"app\"",
-                "The directory with the build's files, relative to the file that calls this.",
+                "The build context, relative to the calling file.",
             ),
             optional(
                 "file",
                 "\"app/Dockerfile.prod\"",
                 "None",
-                "The instructions, if they are not in `Containerfile` or `Dockerfile` of that directory.",
+                "The path of the Dockerfile; defaults to `Containerfile` or `Dockerfile` in the context.",
             ),
             optional("target", "\"release\"", "None", "The stage to build, if not the last one."),
-            optional("args", "{\"VERSION\": \"1.2\"}", "{}", "The values of the build's arguments."),
+            optional("args", "{\"VERSION\": \"1.2\"}", "{}", "Build arguments."),
         ],
         example: "container(dockerfile(\"app\"))",
     },
@@ -121,10 +121,10 @@ pub(crate) static ARCHIVE: Function = Function {
 pub(crate) static NODE_PATH: Function = Function {
     doc: FunctionDoc {
         name: "node_path",
-        summary: "A file or directory of the node, for the mounts of container(). The service needs user = \"root\".",
+        summary: "A host path to bind-mount into a container(). Requires user = \"root\" on the service.",
         parameters: &[
             positional("path", "\"/var/log\"", "Its path on the node."),
-            optional("writable", "True", "False", "Let the container change it."),
+            optional("writable", "True", "False", "Mount it read-write."),
         ],
         example: "mounts = {\"/node/log\": node_path(\"/var/log\")}",
     },
@@ -153,7 +153,7 @@ fn container(call: &mut Call<'_, '_>) -> Option<Box<Container>> {
     if !is_vm && vm != VmSettings::default() && call.broken.is_empty() {
         for name in ["vmm", "vcpus", "boot_timeout", "snapshot"] {
             let help = "add isolation = \"vm\", or leave it out";
-            call.field(name, |arg| arg.reject::<()>(format!("{name} is for a virtual machine"), help.to_owned()));
+            call.field(name, |arg| arg.reject::<()>(format!("{name} only applies to VMs"), help.to_owned()));
         }
     }
     let (image, command) = image?;
@@ -195,7 +195,7 @@ fn mount(target: &str, arg: &Arg<'_, '_>) -> Option<ContainerMount> {
         }
         Some(path) if path.starts_with(['/', '.']) => {
             let function = if path.starts_with('/') { "node_path" } else { "directory" };
-            arg.reject("a text here is the name of a volume", format!("write {function}({path:?})"))
+            arg.reject("a string here must be a volume name", format!("write {function}({path:?})"))
         }
         Some(_) => arg.name().map(|volume| ContainerMount::Volume { volume }),
         None => {
@@ -221,6 +221,6 @@ pub(super) fn relative_file(arg: &Arg<'_, '_>, from: &str) -> Option<String> {
 }
 
 fn reject_path(arg: &Arg<'_, '_>, path: &str, error: &dyn std::fmt::Display) {
-    let help = "name something in the directory of the first file, or below it";
+    let help = "use a path inside the project directory";
     arg.reject::<()>(format!("cannot use {path:?}: {error}"), help.to_owned());
 }

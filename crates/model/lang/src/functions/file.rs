@@ -12,12 +12,11 @@ use crate::value::ComponentRef;
 pub(crate) static FILE: Function = Function {
     doc: FunctionDoc {
         name: "file",
-        summary: "A file that each replica gets. Its path is relative to a directory of the replica, and the program \
-                  finds it by a variable: $FILE_APP_TOML for \"app.toml\". In a container, the path is absolute \
-                  (\"/etc/app.toml\").",
+        summary: "A config file provided to each replica. The path is relative to a per-replica directory and is exposed in a variable: \
+         $FILE_APP_TOML for \"app.toml\". For containers, use an absolute path (\"/etc/app.toml\").",
         parameters: &[
             positional("path", "\"app.toml\"", "Its path."),
-            required("content", "\"text\"", "The content: text, template() or secret()."),
+            required("content", "\"text\"", "The content: a string, template() or secret()."),
             optional(
                 "mode",
                 "\"0644\"",
@@ -28,7 +27,7 @@ pub(crate) static FILE: Function = Function {
                 "reload",
                 "signal(\"HUP\")",
                 "None",
-                "The action on a running replica when addresses in the file change: signal(), restart(), or nothing.",
+                "How to notify a running replica when endpoints in the file change: signal(), restart(), or None.",
             ),
         ],
         example: "files = [file(\"app.toml\", content = template(\"port = {{ ports.http }}\\n\"))]",
@@ -75,7 +74,7 @@ pub(crate) static TEMPLATE: Function = Function {
 pub(crate) static TEXT_FILE: Function = Function {
     doc: FunctionDoc {
         name: "text_file",
-        summary: "The text of a file beside this one.",
+        summary: "Reads a project file as a string.",
         parameters: &[positional("path", "\"nginx.conf.j2\"", "The file, relative to the file that calls this.")],
         example: "template(text_file(\"nginx.conf.j2\"))",
     },
@@ -88,8 +87,7 @@ pub(crate) static TEXT_FILE: Function = Function {
 pub(crate) static SIGNAL: Function = Function {
     doc: FunctionDoc {
         name: "signal",
-        summary: "A signal for the program: in stop, the one that asks it to end; in reload, the one that says that a file \
-                  has changed.",
+        summary: "A Unix signal: the stop signal in stop, or the config reload signal in reload.",
         parameters: &[
             positional(
                 "name",
@@ -100,8 +98,8 @@ pub(crate) static SIGNAL: Function = Function {
                 "to",
                 "\"main\"",
                 "None",
-                "For stop: \"all\" processes of the replica, which is the default, or only the \"main\" one, which then ends \
-                 the others. Reload always goes to the main one.",
+                "For stop: signal \"all\" of the replica's processes (the default), or only the \"main\" one, which must stop its \
+                 children. Reload signals always go to the main process.",
             ),
         ],
         example: "stop = signal(\"QUIT\", to = \"main\")",
@@ -118,7 +116,7 @@ fn content(arg: &Arg<'_, '_>) -> Option<FileContent> {
     if ComponentRef::from_value(arg.value()).is_none() && arg.value().unpack_str().is_some() {
         return Some(FileContent::Text { text: arg.text()? });
     }
-    arg.component("text, template() or secret()", |component| match component {
+    arg.component("a string, template() or secret()", |component| match component {
         Component::Template(template) => {
             // The file's default mode depends on them. Errors are reported when the whole spec is validated.
             let references = icefield_template::references(&template).unwrap_or_default();
@@ -137,7 +135,7 @@ fn reload(arg: &Arg<'_, '_>) -> Option<Reload> {
     })?;
     let Some((signal, to)) = signal else { return Some(Reload::Restart) };
     if to == Some(StopTarget::All) {
-        return arg.reject("only the main process is told of a changed file", "leave out \"to\"".to_owned());
+        return arg.reject("reload signals always go to the main process", "leave out \"to\"".to_owned());
     }
     let signal = match signal {
         StopSignal::Hup => ReloadSignal::Hup,
@@ -145,7 +143,7 @@ fn reload(arg: &Arg<'_, '_>) -> Option<Reload> {
         StopSignal::Usr2 => ReloadSignal::Usr2,
         StopSignal::Winch => ReloadSignal::Winch,
         StopSignal::Term | StopSignal::Int | StopSignal::Quit => {
-            let message = format!("{} ends the program, so it cannot say that a file has changed", signal.name());
+            let message = format!("{} terminates the process, so it cannot be a reload signal", signal.name());
             return arg.reject(message, "write \"HUP\", \"USR1\", \"USR2\" or \"WINCH\"".to_owned());
         }
     };
@@ -164,7 +162,7 @@ pub(super) fn files(arg: &Arg<'_, '_>) -> Option<BTreeMap<String, ConfigFile>> {
     })?;
     for (path, file) in all {
         if files.insert(path.clone(), file).is_some() {
-            return arg.reject(format!("there are two files {path:?}"), "leave out one of them".to_owned());
+            return arg.reject(format!("duplicate file {path:?}"), "leave out one of them".to_owned());
         }
     }
     Some(files)

@@ -18,26 +18,26 @@ use crate::docs::{FunctionDoc, optional, positional, required};
 pub(crate) static GATEWAY: Function = Function {
     doc: FunctionDoc {
         name: "gateway",
-        summary: "Declares the way in for visitors: a proxy on some nodes that leads requests to services. It is a service itself, \
-                  with a status and logs.",
+        summary: "Declares an ingress gateway: a reverse proxy on selected nodes that routes external requests to services. It runs as a \
+         service, with its own status and logs.",
         parameters: &[
             positional("name", "\"public\"", "Its name: a-z, 0-9 and '-'."),
             required(
                 "routes",
                 "[route(\"shop.example.com\", to = \"front\")]",
-                "Its routes. The most specific one takes a request.",
+                "The routes. The most specific match wins.",
             ),
             optional(
                 "on",
                 "{\"zone\": \"a\"}",
                 "{}",
-                "The labels of the nodes that run it, like require of a service.",
+                "A node selector, like a service's require.",
             ),
             optional(
                 "tls",
                 "acme(\"ops@example.com\")",
                 "None",
-                "Its certificates: acme(), \"self-signed\", or a secret() or several with a chain and its key as PEM.",
+                "TLS certificates: acme(), \"self-signed\", or one or more secret() with a PEM chain and private key.",
             ),
             optional("http", "8080", "80", "The port for HTTP: a number or dynamic()."),
             optional("https", "8443", "443", "The port for HTTPS, if there is tls."),
@@ -46,19 +46,19 @@ pub(crate) static GATEWAY: Function = Function {
                 "trusted_proxies",
                 "[\"10.0.0.0/24\"]",
                 "[]",
-                "The load balancers in front of it, whose X-Forwarded-For and X-Forwarded-Proto count.",
+                "Load balancers whose X-Forwarded-For and X-Forwarded-Proto headers are trusted.",
             ),
             optional(
                 "connections",
                 "20000",
                 "5000",
-                "The most connections on each node. One client gets a quarter of them.",
+                "The connection limit per node. A single client may use a quarter of it.",
             ),
             optional(
                 "access_log",
                 "False",
                 "True",
-                "True to write a line for each request, which `icefield logs` shows.",
+                "True to write an access log, shown by `icefield logs`.",
             ),
             optional(
                 "proxy",
@@ -105,22 +105,22 @@ pub(crate) static GATEWAY: Function = Function {
 pub(crate) static ACME: Function = Function {
     doc: FunctionDoc {
         name: "acme",
-        summary: "Certificates for the host names of a gateway from Let's Encrypt or another authority, whose terms you accept by \
-                  this. The cluster orders, shares and renews them.",
+        summary: "Obtains a gateway's certificates from Let's Encrypt or another ACME CA; using it accepts the CA's terms of service. The \
+         cluster orders, distributes and renews them.",
         parameters: &[
-            positional("email", "\"ops@example.com\"", "The address that the authority may write to."),
+            positional("email", "\"ops@example.com\"", "The contact email of the ACME account."),
             optional(
                 "challenge",
                 "\"tls-alpn\"",
                 "\"http\"",
-                "The proof that a name is yours: \"http\" on port 80, \"tls-alpn\" on port 443, or a command() in \
-                 /etc/icefield/dns on the servers that sets a DNS record.",
+                "The challenge type: \"http\" (HTTP-01, port 80), \"tls-alpn\" (TLS-ALPN-01, port 443), or for DNS-01 a command() \
+                 in /etc/icefield/dns on the servers that sets the record.",
             ),
             optional(
                 "directory",
                 "\"https://ca.example.org/directory\"",
                 "None",
-                "The URL of another authority's directory.",
+                "The ACME directory URL of another CA.",
             ),
         ],
         example: "tls = acme(\"ops@example.com\")",
@@ -178,7 +178,7 @@ fn routes(arg: &Arg<'_, '_>) -> Option<Vec<AnyRoute>> {
         if let AnyRoute::Stream { name, .. } = route
             && !ports.insert(name)
         {
-            return arg.reject(format!("two routes are for the port {name}"), None);
+            return arg.reject(format!("duplicate route for port {name}"), None);
         }
     }
     Some(routes)
@@ -188,7 +188,7 @@ fn tcp_port(arg: &Arg<'_, '_>) -> Option<Port> {
     match super::port::port(arg)? {
         Port::Fixed(number) | Port::Tcp(number) => Some(Port::Tcp(number)),
         Port::Dynamic => Some(Port::Dynamic),
-        Port::Udp(_) => arg.reject("HTTP needs a port for TCP", None),
+        Port::Udp(_) => arg.reject("HTTP requires a TCP port", None),
     }
 }
 

@@ -8,11 +8,11 @@ use crate::component::Component;
 use crate::docs::{FunctionDoc, ParameterDoc, optional, positional};
 
 const INTERVAL: ParameterDoc = optional("interval", "\"2s\"", "\"2s\"", "The time between two checks.");
-const TIMEOUT: ParameterDoc = optional("timeout", "\"1s\"", "\"1s\"", "The time limit of a check.");
+const TIMEOUT: ParameterDoc = optional("timeout", "\"1s\"", "\"1s\"", "The timeout of each check.");
 const THRESHOLD: ParameterDoc =
     optional("threshold", "3", "3", "The number of consecutive failures after which the check has failed.");
 const GRACE: ParameterDoc =
-    optional("grace", "\"30s\"", "\"30s\"", "The time limit from its start to its first successful check.");
+    optional("grace", "\"30s\"", "\"30s\"", "The startup grace period: the time a replica has to pass its first check.");
 const TLS: ParameterDoc = optional(
     "tls",
     "\"unverified\"",
@@ -24,7 +24,7 @@ const PORT: ParameterDoc = positional("port", "\"http\"", "The name of one of th
 pub(crate) static HTTP: Function = Function {
     doc: FunctionDoc {
         name: "http",
-        summary: "Checks that the replica answers an HTTP request with a status from 200 to 399.",
+        summary: "Checks that an HTTP request to the replica returns a status from 200 to 399.",
         parameters: &[
             positional("path", "\"/\"", "The path, starting with \"/\"."),
             PORT,
@@ -46,12 +46,12 @@ pub(crate) static HTTP: Function = Function {
                 "None",
                 "The statuses that mean healthy: a number, a range, or a list of them.",
             ),
-            optional("contains", "\"ready\"", "None", "A text that the answer must contain."),
+            optional("contains", "\"ready\"", "None", "A string that the response body must contain."),
             optional(
                 "follow_redirects",
                 "True",
                 "False",
-                "True to follow redirects within the replica. Others are judged by their own status.",
+                "True to follow redirects to the same replica. For other redirects, the redirect's status is checked.",
             ),
         ],
         example: "health = http(\"/healthz\", port = \"http\", headers = {\"Host\": \"shop.example\"}, status = 200)",
@@ -84,7 +84,7 @@ pub(crate) static GRPC: Function = Function {
         summary: "Checks by the gRPC health checking protocol (grpc.health.v1) that the replica is serving.",
         parameters: &[
             PORT,
-            optional("service", "\"shop.Orders\"", "\"\"", "The gRPC service to ask for; by default the whole server."),
+            optional("service", "\"shop.Orders\"", "\"\"", "The gRPC service name to check; defaults to the whole server."),
             INTERVAL,
             TIMEOUT,
             THRESHOLD,

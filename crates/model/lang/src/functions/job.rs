@@ -15,9 +15,8 @@ use crate::report::Report;
 pub(crate) static JOB: Function = Function {
     doc: FunctionDoc {
         name: "job",
-        summary: "Declares a program that runs to completion; exit code 0 is success. Without a schedule it runs \
-                  once for each change of what runs. Other declarations can name the result in after. job(\"name\") \
-                  alone refers to a job that is declared elsewhere.",
+        summary: "Declares a workload that runs to completion; exit code 0 is success. Without a schedule, it runs once per revision. Pass \
+         the result to after to depend on it. job(\"name\") alone refers to a job declared elsewhere.",
         parameters: &[
             positional("name", "\"report\"", "Its name: a-z, 0-9 and '-'. No service may have the same name."),
             optional(
@@ -30,7 +29,7 @@ pub(crate) static JOB: Function = Function {
                 "schedule",
                 "cron(\"0 3 * * *\")",
                 "None",
-                "The times at which it runs. While a run is in progress, further ones are skipped.",
+                "The cron schedule. Runs that would overlap a running one are skipped.",
             ),
             optional("retries", "3", "3", "How often a failed run is retried, from 0 to 100."),
             optional(
@@ -43,7 +42,7 @@ pub(crate) static JOB: Function = Function {
                 "deadline",
                 "\"10m\"",
                 "\"1h\"",
-                "The longest time that a run may take, including retries. After that, it is stopped and has failed.",
+                "The timeout of a run, including retries. A run that exceeds it is stopped and fails.",
             ),
             steering::AFTER,
             unit::USER,
@@ -90,9 +89,8 @@ pub(crate) static JOB: Function = Function {
 pub(crate) static CRON: Function = Function {
     doc: FunctionDoc {
         name: "cron",
-        summary: "The times at which a job runs, by the clock of a time zone. A time that is skipped in spring comes \
-                  right after the gap, and one that occurs twice in autumn comes once, unless the pattern names every \
-                  hour.",
+        summary: "A cron schedule in a time zone. A time skipped by daylight saving fires right after the gap; a repeated time fires once, \
+         unless the pattern matches every hour.",
         parameters: &[
             positional(
                 "pattern",
@@ -116,7 +114,7 @@ fn job(call: &mut Call<'_, '_>) -> Job {
     let (unit, named) = unit(call);
     if let Some(named) = named.first() {
         let message =
-            format!("the data of a job has no name of its own, but its volume {:?} has one", named.volume.as_str());
+            format!("job volumes cannot be named, but volume {:?} has a name", named.volume.as_str());
         reject_name(call, message, "leave out the name".to_owned());
     }
     Job {
@@ -134,7 +132,7 @@ fn job(call: &mut Call<'_, '_>) -> Job {
 
 fn schedule(arg: &Arg<'_, '_>) -> Option<Schedule> {
     if let Some(pattern) = arg.value().unpack_str() {
-        return arg.reject("\"schedule\" must say how: cron()", format!("write cron({pattern:?})"));
+        return arg.reject("\"schedule\" must be a call to cron()", format!("write cron({pattern:?})"));
     }
     arg.component("made by cron()", |component| match component {
         Component::Schedule(schedule) => Some(schedule),

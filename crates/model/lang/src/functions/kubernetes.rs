@@ -13,16 +13,16 @@ const ENDPOINT: ParameterDoc =
 pub(crate) static KUBERNETES: Function = Function {
     doc: FunctionDoc {
         name: "kubernetes",
-        summary: "Makes the machines of a pool workers of a Kubernetes cluster instead of nodes of Icefield, for join = of a pool. \
-                  A control plane of the same file needs neither token nor ca_hash.",
+        summary: "Joins a pool's machines to a Kubernetes cluster as workers, instead of to Icefield. Pass it as the pool's join. token and \
+         ca_hash are not needed if the same file declares the control plane.",
         parameters: &[
             ENDPOINT,
-            optional("token", "secret(\"bootstrap-token\")", "None", "A bootstrap token of kubeadm."),
+            optional("token", "secret(\"bootstrap-token\")", "None", "A kubeadm bootstrap token."),
             optional(
                 "ca_hash",
                 "\"sha256:0123456789abcdef0123456789abcdef0123456789abcdef0123456789abcdef\"",
                 "None",
-                "The hash of the cluster's authority, as `kubeadm token create --print-join-command` shows it.",
+                "The CA certificate hash, as shown by `kubeadm token create --print-join-command`.",
             ),
         ],
         example: "pool(\"control\", base = kubernetes_control_plane(\"k8s.example.com:6443\"))\n\
@@ -32,7 +32,7 @@ pub(crate) static KUBERNETES: Function = Function {
         let endpoint = call.field("endpoint", endpoint);
         let token = call.field("token", |arg| match arg.value().unpack_str() {
             Some(_) => {
-                arg.reject("this is a credential in the file", "write secret(\"bootstrap-token\") instead".to_owned())
+                arg.reject("credentials must not be written in plain text", "write secret(\"bootstrap-token\") instead".to_owned())
             }
             None => arg.component("secret()", secret),
         });
@@ -53,14 +53,14 @@ pub(crate) static CONTROL_PLANE: Function = Function {
         summary: "A NixOS base that runs the control plane of a new Kubernetes cluster, for base = of a pool with one machine.",
         parameters: &[
             ENDPOINT,
-            optional("base", "\"std\"", "None", "The base that it adds to."),
+            optional("base", "\"std\"", "None", "The base to extend."),
             optional(
                 "pods",
                 "\"10.32.0.0/12\"",
                 "\"10.244.0.0/16\"",
-                "The addresses of pods. Each node gets 256 of them.",
+                "The pod CIDR. Each node gets 256 addresses.",
             ),
-            optional("services", "\"10.48.0.0/16\"", "\"10.96.0.0/12\"", "The addresses of Kubernetes' services."),
+            optional("services", "\"10.48.0.0/16\"", "\"10.96.0.0/12\"", "The Service CIDR."),
         ],
         example: "pool(\"control\", base = kubernetes_control_plane(\"k8s.example.com:6443\", base = \"std\"))",
     },
@@ -75,7 +75,7 @@ pub(crate) static CONTROL_PLANE: Function = Function {
 };
 
 fn endpoint(arg: &Arg<'_, '_>) -> Option<Endpoint> {
-    let reject = |advice: &str| arg.reject::<()>("this is not the address of an API server", advice.to_owned());
+    let reject = |advice: &str| arg.reject::<()>("invalid API server address", advice.to_owned());
     arg.text()?.parse().map_err(reject).ok()
 }
 
@@ -92,5 +92,5 @@ fn range(arg: &Arg<'_, '_>) -> Option<String> {
     if text.contains('/') && text.parse::<IpRange>().is_ok() {
         return Some(text);
     }
-    arg.reject("this is not a range of addresses", "write it like \"10.244.0.0/16\"".to_owned())
+    arg.reject("invalid CIDR", "write it like \"10.244.0.0/16\"".to_owned())
 }

@@ -14,13 +14,13 @@ pub(super) const HEADERS: ParameterDoc = optional(
     "headers",
     "{\"Authorization\": secret(\"logs\")}",
     "{}",
-    "Headers of each request; values are text or secret().",
+    "Request headers; values are strings or secret().",
 );
 
 pub(crate) static LOG_SINK: Function = Function {
     doc: FunctionDoc {
         name: "log_sink",
-        summary: "Declares a destination outside the cluster that gets what services and jobs write.",
+        summary: "Ships the logs of services and jobs to an external destination.",
         parameters: &[
             positional("name", "\"central\"", "Its name: a-z, 0-9 and '-'."),
             positional(
@@ -32,13 +32,13 @@ pub(crate) static LOG_SINK: Function = Function {
                 "services",
                 "[\"team-a/*\"]",
                 "[]",
-                "The services and jobs whose output it gets; \"team-a/*\" is a whole namespace. By default all.",
+                "The services and jobs whose logs to ship; \"team-a/*\" selects a namespace. Defaults to all.",
             ),
             optional(
                 "namespace",
                 "\"team-a\"",
                 "None",
-                "The namespace that it belongs to. It then gets the output of that namespace only.",
+                "The sink's namespace. Restricts it to the logs of that namespace.",
             ),
         ],
         example: "log_sink(\"central\", loki(\"http://10.0.0.9:3100\", labels = {\"cluster\": \"shop\"}))",
@@ -83,7 +83,7 @@ pub(crate) static LOKI: Function = Function {
 pub(crate) static OTLP: Function = Function {
     doc: FunctionDoc {
         name: "otlp",
-        summary: "A receiver of OpenTelemetry over HTTP, for log_sink() and telemetry().",
+        summary: "An OTLP/HTTP endpoint, for log_sink() and telemetry().",
         parameters: &[
             positional("url", "\"https://otel.example:4318\"", "Its URL. For logs, it may end in /v1/logs."),
             HEADERS,
@@ -106,7 +106,7 @@ pub(crate) static SYSLOG: Function = Function {
                 "protocol",
                 "\"tls\"",
                 "\"tcp\"",
-                "\"tcp\", \"tls\", or \"udp\", by which lines can be lost without notice.",
+                "\"tcp\", \"tls\", or \"udp\", which can drop lines silently.",
             ),
         ],
         example: "syslog(\"logs.example:6514\", protocol = \"tls\")",

@@ -41,16 +41,16 @@ const RESOURCES: ParameterDoc = optional(
     "resources",
     "{\"gpu\": 4, \"disk\": \"1TiB\"}",
     "{}",
-    "Other resources that replicas may need, under any name: a number, or bytes.",
+    "Extended resources that replicas can request, by name: a count, or bytes.",
 );
 const RESERVE: ParameterDoc = optional(
     "reserve",
     "{\"cpu\": \"500m\", \"memory\": \"512MiB\"}",
     "{}",
-    "The amounts to keep free: of cpu, memory, or its other resources.",
+    "Capacity to hold back from scheduling: cpu, memory, or extended resources.",
 );
 const TAINTS: ParameterDoc =
-    optional("taints", "[\"gpu\"]", "[]", "Marks that keep away every service that does not tolerate them.");
+    optional("taints", "[\"gpu\"]", "[]", "Taints, which repel services that do not tolerate them.");
 const BASE: ParameterDoc = optional("base", "\"std\"", "None", "The base it is built from.");
 const LABELS: ParameterDoc = optional(
     "labels",
@@ -88,7 +88,7 @@ pub(crate) static NODE: Function = Function {
         let base = call.field("base", |arg| arg.name());
         let node = Node { address, machine: detected(Machine { base, ..machine(call, None) }, call) };
         let wsl = call.field("machine", |arg| {
-            arg.component("wsl(); machines of a cloud are a pool", |component| match component {
+            arg.component("wsl(); use pool() for cloud machines", |component| match component {
                 Component::Wsl(wsl) => Some(wsl),
                 _ => None,
             })
@@ -130,13 +130,13 @@ pub(crate) static POOL: Function = Function {
                 "machine",
                 "hetzner(type = \"cx32\", location = \"fsn1\")",
                 "None",
-                "The origin of its machines: hetzner(), aws(), gcp(), azure(), proxmox(), terraform_machine() or wsl().",
+                "The machine provider: hetzner(), aws(), gcp(), azure(), proxmox(), terraform_machine() or wsl().",
             ),
             optional(
                 "join",
                 "kubernetes(\"k8s.example.com:6443\")",
                 "None",
-                "kubernetes() if its machines are workers of Kubernetes. They then get no replicas.",
+                "kubernetes() to join the machines as Kubernetes workers. Icefield then places no replicas on them.",
             ),
         ],
         example: "pool(\"workers\", count = 20, cpu = 4, memory = \"8GiB\", labels = {\"zone\": \"b\"})",
@@ -180,7 +180,7 @@ fn pool<'v>(call: &mut Call<'_, 'v>) -> Outcome<'v> {
     if let Some(parameter) = of_nodes.or(wsl.as_ref().map(|_| "machine"))
         && role.is_some()
     {
-        let message = format!("this {parameter} = is for nodes of Icefield, and the pool serves Kubernetes");
+        let message = format!("this {parameter} = only applies to Icefield nodes, but the pool joins Kubernetes");
         call.session.report(Report::new(call.location(call.step(parameter)), message));
     }
     let mut declarations = call.session.declarations.borrow_mut();
@@ -197,7 +197,7 @@ fn pool<'v>(call: &mut Call<'_, 'v>) -> Outcome<'v> {
             let Machine { base, system, labels, taints, .. } = machine;
             let pool = KubernetesPool { count, base, system, labels, taints, role };
             if declarations.infrastructure.all.kubernetes.insert(name.clone(), pool).is_some() {
-                let message = format!("there is a pool {:?} already", name.as_str());
+                let message = format!("duplicate pool {:?}", name.as_str());
                 call.session.report(Report::new(call.location(call.step("name")), message));
             }
         }
@@ -218,7 +218,7 @@ fn base_and_role(call: &mut Call<'_, '_>) -> (Option<Name>, Option<KubernetesRol
     });
     let (base, plane) = base.unwrap_or_default();
     let worker = call.field("join", |arg| match plane {
-        Some(_) => arg.reject("a control plane joins no other cluster", None),
+        Some(_) => arg.reject("a control plane cannot join another cluster", None),
         None => arg.component("kubernetes()", |component| match component {
             Component::Kubernetes(role @ KubernetesRole::Worker { .. }, _) => Some(role),
             _ => None,
@@ -233,12 +233,12 @@ fn size(call: &mut Call<'_, '_>, cloud: &CloudMachine) -> Option<MachineSize> {
         Ok(size) => return Some(size),
         Err(unknown) => unknown,
     };
-    let message = format!("Icefield knows no machine type {:?} of this cloud", cloud.kind());
+    let message = format!("unknown machine type {:?} for this cloud", cloud.kind());
     let near = unknown.near.map(|near| format!("did you mean {near:?}?"));
     if call.has("cpu") && call.has("memory") {
         call.session.diagnose(Diagnostic { level: Level::Warning, help: near, ..Diagnostic::error(message) });
     } else {
-        let help = near.into_iter().chain(["if the cloud has this type, give the pool cpu and memory".to_owned()]);
+        let help = near.into_iter().chain(["if the type exists, set cpu and memory on the pool".to_owned()]);
         let report = Report::new(call.location(call.step("machine")), message);
         call.session.report(report.help(help.collect::<Vec<_>>().join(" ")));
         call.broken.push("machine");
@@ -278,7 +278,7 @@ fn detected(mut machine: Machine, call: &Call<'_, '_>) -> Machine {
 fn ports(arg: &Arg<'_, '_>) -> Option<PortRange> {
     if arg.value().get_type() == "int" {
         let help = "write the first and the last port in quotes: \"20000-31999\"";
-        return arg.reject("a range of ports has two ends", help.to_owned());
+        return arg.reject("a port range needs a first and a last port", help.to_owned());
     }
     match arg.text()?.parse::<PortRange>() {
         Ok(range) => Some(range),
@@ -292,7 +292,7 @@ fn address(arg: &Arg<'_, '_>) -> Option<String> {
         Ok(host) => Some(host.to_string()),
         Err(_) => {
             let help = "write the address or host name alone, like \"10.0.0.11\" or \"db1.example.org\"";
-            arg.reject(format!("{text:?} is not an address"), help.to_owned())
+            arg.reject(format!("invalid address {text:?}"), help.to_owned())
         }
     }
 }

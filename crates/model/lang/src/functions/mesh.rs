@@ -16,20 +16,20 @@ use crate::session::Session;
 pub(crate) static MESH: Function = Function {
     doc: FunctionDoc {
         name: "mesh",
-        summary: "Encrypts the connections between services, and lets allow() say who may call whom. Its proxy runs on every node, as \
-                  the service mesh.",
+        summary: "Enables the service mesh: mTLS between services, and authorization with allow(). The proxy runs on every node, as a \
+         service named mesh.",
         parameters: &[
             optional(
                 "mtls",
                 "\"permissive\"",
                 "\"strict\"",
-                "\"strict\" closes the ports of services for all but the mesh; \"permissive\" leaves them open.",
+                "\"strict\" accepts only mesh traffic on service ports; \"permissive\" also accepts plaintext.",
             ),
             optional(
                 "rules",
                 "\"report\"",
                 "\"enforce\"",
-                "\"enforce\" refuses a call that is not allowed; \"report\" only makes an event of it.",
+                "\"enforce\" denies unauthorized calls; \"report\" only records an event.",
             ),
             optional(
                 "namespaces",
@@ -37,12 +37,12 @@ pub(crate) static MESH: Function = Function {
                 "[]",
                 "The namespaces whose services are in the mesh; by default all services.",
             ),
-            optional("exclude", "[\"db\"]", "[]", "Services that stay outside. They can still call those inside."),
+            optional("exclude", "[\"db\"]", "[]", "Services to exclude from the mesh. They can still call meshed services."),
             optional(
                 "locality",
                 "True",
                 "False",
-                "True to place services near those that they are measured to talk to.",
+                "True to co-locate services based on measured traffic.",
             ),
             optional("cpu", "1", "\"50m\"", "The CPU time that is reserved on each node."),
             optional(
@@ -97,18 +97,18 @@ pub(crate) static MESH: Function = Function {
 pub(crate) static ALLOW: Function = Function {
     doc: FunctionDoc {
         name: "allow",
-        summary: "Lets a service, job or gateway call a service of the mesh. A service with such rules refuses all other calls. One \
-                  without takes calls from its own namespace, and from services without a namespace.",
+        summary: "Authorizes a service, job or gateway to call a meshed service. A service with any rule denies all other calls. Without \
+         rules, it accepts calls from its own namespace and from services without a namespace.",
         parameters: &[
             positional("caller", "\"front\"", "The caller. One of another namespace is written like \"bank/web\"."),
             required("to", "\"front\"", "A service of the same file."),
-            optional("port", "\"http\"", "None", "The only port that it may call."),
-            optional("methods", "[\"GET\"]", "None", "The only methods of HTTP that it may use."),
+            optional("port", "\"http\"", "None", "Restricts the rule to this port."),
+            optional("methods", "[\"GET\"]", "None", "Restricts the rule to these HTTP methods."),
             optional(
                 "paths",
                 "[\"/v1/*\"]",
                 "None",
-                "The only paths that it may ask for. /* at the end means all below.",
+                "Restricts the rule to these paths. A trailing /* matches a prefix.",
             ),
         ],
         example: "mesh()\nservice(\"report\", run = exec([\"report\"]), uses = [\"front\"])\n\

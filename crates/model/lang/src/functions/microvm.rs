@@ -16,17 +16,17 @@ pub(super) const VM_PARAMETERS: [ParameterDoc; 3] = [
         "vmm",
         "\"firecracker\"",
         "\"qemu\"",
-        "The program that runs the virtual machine: \"qemu\" or \"firecracker\".",
+        "The VMM: \"qemu\" or \"firecracker\".",
     ),
     optional("vcpus", "2", "None", "The number of vCPUs; by default the service's cpu, rounded up."),
-    optional("boot_timeout", "\"30s\"", "\"2m\"", "The longest time until the guest is ready."),
+    optional("boot_timeout", "\"30s\"", "\"2m\"", "How long to wait for the guest to become ready."),
 ];
 
 pub(crate) static MICROVM: Function = Function {
     doc: FunctionDoc {
         name: "microvm",
-        summary: "Runs a virtual machine with a system of its own: NixOS modules, or any kernel with a root file system. Its \
-                  memory is that of the service, and its console is the log.",
+        summary: "Runs a microVM from NixOS modules, or from any kernel and root file system. The service's memory sizes the VM, and its \
+         console goes to the log.",
         parameters: &[
             optional_positional("modules", "[nix_file(\"guest.nix\")]", "[]", "The NixOS modules of the guest."),
             optional(
@@ -36,14 +36,14 @@ pub(crate) static MICROVM: Function = Function {
                 "The nixpkgs for the modules, or a NixOS configuration to add them to: \".#web\".",
             ),
             optional("kernel", "\"vmlinuz\"", "None", "The kernel: a file, or fetch()."),
-            optional("initrd", "\"initrd.img\"", "None", "The initial file system in memory: a file, or fetch()."),
+            optional("initrd", "\"initrd.img\"", "None", "The initramfs: a file, or fetch()."),
             optional(
                 "root",
                 "\"root.ext4\"",
                 "None",
                 "The root file system: a file with a raw disk, directory(), or fetch(). Each start gets a fresh copy.",
             ),
-            optional("cmdline", "\"init=/sbin/init\"", "\"\"", "Further words for the kernel's command line."),
+            optional("cmdline", "\"init=/sbin/init\"", "\"\"", "Extra kernel parameters."),
             optional(
                 "ready",
                 "\"login:\"",
@@ -54,7 +54,7 @@ pub(crate) static MICROVM: Function = Function {
                 "publish",
                 "{\"http\": 80}",
                 "{}",
-                "The numbers of the service's ports within the guest, if they are not those on the node.",
+                "Guest ports by port name, where they differ from the host ports.",
             ),
             VM_PARAMETERS[0],
             VM_PARAMETERS[1],

@@ -30,7 +30,7 @@ pub(crate) static NIX_FILE: Function = Function {
 pub(crate) static NIX_TEXT: Function = Function {
     doc: FunctionDoc {
         name: "nix_text",
-        summary: "A NixOS module, or the source of a program for nix(), written in place.",
+        summary: "Inline Nix code: a NixOS module, or a package expression for nix().",
         parameters: &[
             positional("name", "\"motd\"", "A name for it."),
             positional("text", "\"{ … }\"", "The module, or the expression, in Nix."),
@@ -66,7 +66,7 @@ pub(super) fn read_file(call: &mut Call<'_, '_>) -> Option<FileText> {
         let path = arg.text()?;
         let resolved = resolve(&from, &path);
         let Ok(resolved) = resolved.map_err(|error| {
-            let help = "name a file in the directory of the first file, or below it";
+            let help = "use a file inside the project directory";
             arg.reject::<()>(format!("cannot read {path:?}: {error}"), help.to_owned());
         }) else {
             return None;
@@ -96,5 +96,5 @@ pub(super) fn nix_module(arg: &Arg<'_, '_>) -> Option<NixModule> {
     if code.attribute.is_empty() {
         return Some(code.module);
     }
-    arg.reject("a module is the whole file, and this names an attribute of it", "leave out attribute".to_owned())
+    arg.reject("attribute is not supported for NixOS modules", "leave out attribute".to_owned())
 }

@@ -12,14 +12,13 @@ use crate::docs::{FunctionDoc, optional, positional};
 pub(crate) static NAMESPACE: Function = Function {
     doc: FunctionDoc {
         name: "namespace",
-        summary: "Declares a namespace, and limits for all its services and jobs together. Amounts that are not \
-                  given have no limit.",
+        summary: "Declares a namespace and the quota shared by its services and jobs. Omitted resources are unlimited.",
         parameters: &[
             positional("name", "\"team-a\"", "Its name: a-z, 0-9 and '-'."),
             optional("replicas", "100", "None", "The number of replicas."),
             optional("cpu", "20", "None", "CPU: cores, or \"500m\"."),
             optional("memory", "\"40GiB\"", "None", "Memory."),
-            optional("resources", "{\"gpu\": 2}", "{}", "Other resources that nodes declare."),
+            optional("resources", "{\"gpu\": 2}", "{}", "Quotas for extended resources."),
             optional(
                 "max_priority",
                 "10",

@@ -14,14 +14,13 @@ pub(super) const METRICS: ParameterDoc = optional(
     "metrics",
     "http(\"/metrics\", port = \"http\")",
     "None",
-    "The path and the port of its own metrics, in the format of Prometheus.",
+    "The path and port of the service's Prometheus metrics endpoint.",
 );
 pub(super) const REQUEST_METRIC: ParameterDoc = optional(
     "request_metric",
     "\"rpc_duration_seconds\"",
     "None",
-    "The histogram with the durations of its requests, unless that is http_request_duration_seconds or \
-     http_server_request_duration_seconds.",
+    "The request duration histogram, if not http_request_duration_seconds or http_server_request_duration_seconds.",
 );
 pub(super) const DEADLINE: ParameterDoc = optional(
     "deadline",
@@ -33,25 +32,25 @@ pub(super) const DEADLINE_FROM: ParameterDoc = optional(
     "deadline_from",
     "\"front\"",
     "None",
-    "The service whose time stamps the measured times begin with. The errors of both clocks then count.",
+    "The service whose timestamps latency is measured from. The error bounds of both clocks are then included.",
 );
 
 pub(crate) static SLO: Function = Function {
     doc: FunctionDoc {
         name: "slo",
-        summary: "Declares a service level objective. Errors, slow answers and times without a healthy replica use up its budget, \
-                  and an alert tells if that goes too fast.",
+        summary: "Declares a service level objective. Errors, slow responses and downtime consume the error budget, and an alert fires if \
+         the burn rate is too high.",
         parameters: &[
             positional("name", "\"checkout\"", "Its name: a-z, 0-9 and '-'."),
             required("service", "\"front\"", "A service of the same file."),
-            required("objective", "99.9", "The share that must be good, in percent."),
+            required("objective", "99.9", "The SLO target, in percent."),
             optional(
                 "latency",
                 "\"300ms\"",
                 "None",
-                "The longest time of a good request. The service must declare its metrics.",
+                "The latency threshold of a good request. The service must declare metrics.",
             ),
-            optional("window", "\"7d\"", "\"30d\"", "The time over which the share is taken, from 1h to 30d."),
+            optional("window", "\"7d\"", "\"30d\"", "The rolling window, from 1h to 30d."),
         ],
         example: "slo(\"checkout\", service = \"front\", objective = 99.9, latency = \"300ms\", window = \"30d\")",
     },
@@ -62,7 +61,7 @@ pub(crate) static SLO: Function = Function {
         let latency = call.field("latency", |arg| arg.millis());
         let window = call.field_or("window", Objective::MAX_WINDOW, |arg| match arg.millis()? {
             window if (Objective::MIN_WINDOW..=Objective::MAX_WINDOW).contains(&window) => Some(window),
-            _ => arg.reject("a window is from \"1h\" to \"30d\"", None),
+            _ => arg.reject("window must be from \"1h\" to \"30d\"", None),
         });
         let mut declarations = call.session.declarations.borrow_mut();
         if let Some(((name, (service, place)), objective)) = name.zip(service).zip(objective)
@@ -94,7 +93,7 @@ pub(crate) fn attach_objectives(session: &Session<'_>) {
         let Some(full) = find_in_file(session, declarations, &service, &place) else { continue };
         let own = declarations.spec.services.get_mut(&full);
         if own.and_then(|own| own.objectives.insert(name.clone(), objective)).is_some() {
-            session.report(Report::new(place, format!("{service} has an objective {name} already")));
+            session.report(Report::new(place, format!("{service} already has an SLO {name}")));
         }
     }
 }
@@ -113,7 +112,7 @@ pub(super) fn find_in_file(
     let mut found = services.keys().filter(|full| service.namespace().is_none() && full.name() == service.name());
     session.report(match (found.next(), found.next()) {
         (Some(full), None) => return Some(full.clone()),
-        (Some(first), Some(_)) => Report::new(place.clone(), format!("several services are called {service}"))
+        (Some(first), Some(_)) => Report::new(place.clone(), format!("ambiguous service name {service}"))
             .help(format!("write \"{first}\"")),
         (None, _) if declarations.incomplete => return None,
         (None, _) => {
@@ -129,7 +128,7 @@ fn percent(arg: &Arg<'_, '_>) -> Option<Percent> {
     let Some(number) = arg.json()?.as_f64() else { return arg.mismatch("a number such as 99.9", None) };
     match Percent::try_from(number) {
         Ok(_) if number < 1.0 => {
-            arg.reject("an objective is in percent", format!("write {}", (number * 1e6).round() / 1e4))
+            arg.reject("objective must be a percentage", format!("write {}", (number * 1e6).round() / 1e4))
         }
         Ok(percent) => Some(percent),
         Err(error) => arg.reject(error.to_string(), None),

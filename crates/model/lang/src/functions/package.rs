@@ -9,8 +9,8 @@ use crate::loader::resolve_directory;
 pub(crate) static DIRECTORY: Function = Function {
     doc: FunctionDoc {
         name: "directory",
-        summary: "The files of a directory, for a program that exec() runs. Nodes get a read-only copy, and a changed file is a new \
-                  revision. Left out are `*.star`, `__pycache__`, `.DS_Store` and what Git and its like keep (`.git`).",
+        summary: "Packages a local directory for exec(). Nodes get a read-only copy, and changing a file creates a new revision. Excludes \
+         `*.star`, `__pycache__`, `.DS_Store` and version control metadata such as `.git`.",
         parameters: &[
             positional(
                 "path",
@@ -21,8 +21,7 @@ pub(crate) static DIRECTORY: Function = Function {
                 "exclude",
                 "[\".venv\", \"*.log\", \"docs/*.pdf\"]",
                 "[]",
-                "What else to leave out: names of files and directories at any depth, or paths in the directory. `*` and `?` stand for \
-                 other characters.",
+                "More patterns to exclude: file or directory names at any depth, or relative paths. `*` and `?` are wildcards.",
             ),
         ],
         example: "exec([\"python3\", \"app.py\"], package = directory(\"app\", exclude = [\".venv\"]))",
@@ -31,7 +30,7 @@ pub(crate) static DIRECTORY: Function = Function {
         let from = call.site.call.filename().to_owned();
         let path = call.field("path", |arg| {
             let path = arg.text()?;
-            let help = "name a directory in the directory of the first file, or below it";
+            let help = "use a directory inside the project directory";
             match resolve_directory(&from, &path) {
                 Ok(resolved) => Some(resolved),
                 Err(error) => arg.reject(format!("cannot pack {path:?}: {error}"), help.to_owned()),
@@ -46,11 +45,10 @@ pub(crate) static DIRECTORY: Function = Function {
 pub(crate) static FETCH: Function = Function {
     doc: FunctionDoc {
         name: "fetch",
-        summary: "The files of an archive (tar, also with gzip, xz or Zstandard) or a single program from the web, for a program \
-                  that exec() runs. `icefield` downloads it once and gives it to the nodes. If all files of an archive are in one \
-                  directory, the package has the contents of that directory.",
+        summary: "Downloads a tar archive (plain, gzip, xz or Zstandard) or a single executable for exec(). `icefield` downloads it once \
+         and distributes it to the nodes. A single top-level directory is stripped.",
         parameters: &[
-            positional("url", "\"https://example.org/tool-1.2.tar.gz\"", "The address."),
+            positional("url", "\"https://example.org/tool-1.2.tar.gz\"", "The URL."),
             optional(
                 "sha256",
                 "\"e3b0c44298fc1c14…\"",
@@ -74,7 +72,7 @@ pub(crate) static FETCH: Function = Function {
 pub(super) fn package(arg: &Arg<'_, '_>) -> Option<Package> {
     if let Some(path) = arg.value().unpack_str() {
         let function = if path.contains("://") { "fetch" } else { "directory" };
-        return arg.reject("a package is made by directory() or fetch()", format!("write {function}({path:?})"));
+        return arg.reject("a package must be a call to directory() or fetch()", format!("write {function}({path:?})"));
     }
     arg.component("made by directory() or fetch()", |component| match component {
         Component::Package(package) => Some(package),

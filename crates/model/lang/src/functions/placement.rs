@@ -30,8 +30,7 @@ pub(crate) static PLACEMENT: Function = Function {
                 "soft_reserve",
                 "{\"memory\": 3}",
                 "{}",
-                "Resources whose reserve on nodes may be used by replicas, with the cost of each core, GiB or piece \
-                 of it, from 0 to 10000.",
+                "Resources whose node reserve replicas may use, with the cost per core, GiB or item, from 0 to 10000.",
             ),
             optional(
                 "risks",
@@ -50,13 +49,13 @@ pub(crate) static PLACEMENT: Function = Function {
                 "min_gain",
                 "25",
                 "None",
-                "With rebalance: the points that moves must save, unless they make room; 10 by default.",
+                "With rebalance: the minimum cost reduction in points, unless the moves free up needed capacity; defaults to 10.",
             ),
             optional(
                 "solver",
                 "\"auto\"",
                 "None",
-                "With rebalance: \"search\" (the default), \"bifurcation\", or \"auto\" for all side by side.",
+                "With rebalance: \"search\" (the default), \"bifurcation\", or \"auto\" to run all solvers in parallel.",
             ),
         ],
         example: "placement(transient = [\"disk\"], soft_reserve = {\"memory\": 3})",
@@ -79,21 +78,21 @@ pub(crate) static PLACEMENT: Function = Function {
 pub(crate) static BALANCE: Function = Function {
     doc: FunctionDoc {
         name: "balance",
-        summary: "A soft rule for placement(): a resource that is free on a node is worth little unless enough of \
-                  another resource is free there, too.",
+        summary: "A soft placement() rule against stranded resources: penalizes free capacity of one resource unless enough of another is \
+         free on the same node.",
         parameters: &[
-            positional("resource", "\"cpu\"", "The resource that is worth little alone."),
+            positional("resource", "\"cpu\"", "The resource that can become stranded."),
             positional("needs", "\"memory\"", "The resource that must be free along with it."),
             positional(
                 "amount",
                 "\"2GiB\"",
-                "How much of it should be free for each free core, GiB or piece of the first.",
+                "How much of it should be free per free core, GiB or item of the first resource.",
             ),
             optional(
                 "weight",
                 "5",
                 "1",
-                "The cost of each free core, GiB or piece of the first resource without any of the other, from 0 to 10000.",
+                "The cost per stranded core, GiB or item, from 0 to 10000.",
             ),
         ],
         example: "placement(balance = [balance(\"cpu\", \"memory\", \"2GiB\", weight = 5)])",

@@ -8,7 +8,7 @@ use crate::docs::{FunctionDoc, optional, positional};
 pub(crate) static DYNAMIC: Function = Function {
     doc: FunctionDoc {
         name: "dynamic",
-        summary: "A port that the cluster chooses; every replica has its own.",
+        summary: "A host port that the cluster allocates for each replica.",
         parameters: &[],
         example: "ports = {\"http\": dynamic()}",
     },
@@ -18,8 +18,8 @@ pub(crate) static DYNAMIC: Function = Function {
 pub(crate) static FIXED: Function = Function {
     doc: FunctionDoc {
         name: "fixed",
-        summary: "A fixed port. Only one replica fits on a node. A plain number means the same, and \"53/udp\" a port for one \
-                  protocol, so that another service can have it for the other.",
+        summary: "A fixed host port, which limits the service to one replica per node. A plain number is equivalent. \"53/udp\" reserves \
+         one protocol only, leaving the other free.",
         parameters: &[
             positional("port", "8080", "The port, from 1 to 65535."),
             optional("protocol", "\"udp\"", "None", "\"tcp\" or \"udp\"; by default the port is for both."),
@@ -52,7 +52,7 @@ pub(super) fn port(arg: &Arg<'_, '_>) -> Option<Port> {
     let pair = arg.value().unpack_str().and_then(|text| text.split_once(':'));
     if let Some((Ok(node), Ok(inner))) = pair.map(|(node, inner)| (node.parse::<u16>(), inner.parse::<u16>())) {
         let help = format!("write {node} here, and publish = {{\"NAME\": {inner}}} in container()");
-        return arg.reject("this is only the port on the node", help);
+        return arg.reject("expected only the host port", help);
     }
     if let Some((number, protocol)) = arg.value().unpack_str().and_then(|text| text.split_once('/')) {
         let kind = PROTOCOLS.iter().find(|(name, _)| *name == protocol);

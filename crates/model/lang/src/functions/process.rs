@@ -10,49 +10,48 @@ use crate::docs::{FunctionDoc, optional};
 pub(crate) static PROCESS: Function = Function {
     doc: FunctionDoc {
         name: "process",
-        summary: "The surroundings of a program besides its user. Health checks by command have the same. The node's agent \
-                  must allow the groups (--allow-group) and capabilities (--allow-capability).",
+        summary: "The execution environment of the process, also used by command health checks. The node's agent must allow the groups \
+         (--allow-group) and capabilities (--allow-capability).",
         parameters: &[
             optional(
                 "group",
                 "\"postgres\"",
                 "None",
-                "The group of its processes and of new files, by name or number.",
+                "The primary group, by name or GID.",
             ),
-            optional("groups", "[\"ssl-cert\"]", "[]", "Further groups, besides those of the user."),
+            optional("groups", "[\"ssl-cert\"]", "[]", "Supplementary groups, in addition to the user's."),
             optional(
                 "workdir",
                 "\"$VOLUME_DATA\"",
                 "None",
-                "The directory that it starts in. It may refer to variables. A relative path is below the replica's own directory, \
-                 and is created.",
+                "The working directory; may contain variables. A relative path is created under the replica's directory.",
             ),
-            optional("umask", "\"077\"", "None", "The permission bits that new files do not get, in octal."),
+            optional("umask", "\"077\"", "None", "The umask, in octal."),
             optional(
                 "limits",
                 "{\"nofile\": 65536, \"core\": 0}",
                 "{}",
-                "The limits of each process: core, cpu, fsize, memlock, msgqueue, nofile, nproc, rtprio, sigpending or stack, \
-                 with a number, a size like \"64MiB\", or \"unlimited\". None can be higher than that of the node's agent.",
+                "Per-process rlimits: core, cpu, fsize, memlock, msgqueue, nofile, nproc, rtprio, sigpending or stack. Each is a \
+                 number, a size like \"64MiB\", or \"unlimited\", and cannot exceed the agent's own limit.",
             ),
-            optional("nice", "5", "0", "The amount by which it gives way to other programs, from 0 to 19."),
+            optional("nice", "5", "0", "The nice value, from 0 to 19."),
             optional(
                 "read_only_root",
                 "True",
                 "False",
-                "True if it can write only to its own directory, its volumes, and its own /tmp if it has one.",
+                "True to make the file system read-only, except for the replica's directory, volumes and private /tmp.",
             ),
             optional(
                 "private_tmp",
                 "True",
                 "False",
-                "True if /tmp and /var/tmp are directories of its own, which are empty at each start.",
+                "True for a private /tmp and /var/tmp, emptied at each start.",
             ),
             optional(
                 "capabilities",
                 "[\"NET_ADMIN\"]",
                 "[]",
-                "The parts of root's rights that it has. A program that runs as root has only these, if there are any.",
+                "Linux capabilities to grant. If any are listed, a root process is restricted to them.",
             ),
         ],
         example: "process = process(umask = \"077\", limits = {\"nofile\": 65536, \"core\": 0}, read_only_root = True, private_tmp = True)",
@@ -85,23 +84,23 @@ fn group(arg: &Arg<'_, '_>) -> Option<SystemGroup> {
     let text = if arg.value().get_type() == "int" { arg.value().to_str() } else { arg.text()? };
     match SystemGroup::new(&text) {
         Ok(group) => Some(group),
-        Err(error) => arg.reject(error.to_string(), "write a name of /etc/group, or a number".to_owned()),
+        Err(error) => arg.reject(error.to_string(), "use a group name from /etc/group, or a GID".to_owned()),
     }
 }
 
 fn umask(arg: &Arg<'_, '_>) -> Option<FileMode> {
     if arg.value().get_type() == "int" {
-        return arg.mismatch("text in octal", Some("put it in quotes: \"022\", \"027\" or \"077\"".into()));
+        return arg.mismatch("an octal string", Some("put it in quotes: \"022\", \"027\" or \"077\"".into()));
     }
     let text = arg.text()?;
     let help = "write it in octal: \"022\", \"027\" or \"077\"".to_owned();
-    text.parse().ok().or_else(|| arg.reject(format!("{text:?} is not a umask"), help))
+    text.parse().ok().or_else(|| arg.reject(format!("invalid umask {text:?}"), help))
 }
 
 fn nice(arg: &Arg<'_, '_>) -> Option<u8> {
     if arg.value().get_type() == "int" && arg.value().to_str().starts_with('-') {
         let message = "a negative \"nice\" would take CPU time from other services";
-        return arg.reject(message, "reserve more for this one: cpu = \"2\"".to_owned());
+        return arg.reject(message, "request more CPU instead: cpu = \"2\"".to_owned());
     }
     arg.integer(0, ProcessSettings::MAX_NICE.into())
 }
@@ -113,9 +112,9 @@ fn limits(arg: &Arg<'_, '_>) -> Option<Vec<(LimitedResource, Limit)>> {
             let words = LimitedResource::ALL.map(|(word, _)| word);
             let help = match nearest(&word.to_ascii_lowercase(), words) {
                 Some(near) => format!("did you mean {near:?}?"),
-                None => format!("there are limits of {}", words.join(", ")),
+                None => format!("supported limits: {}", words.join(", ")),
             };
-            return value.key(word).reject(format!("a process has no limit of {word:?}"), help);
+            return value.key(word).reject(format!("unknown rlimit {word:?}"), help);
         };
         Some((*resource, limit(*resource, value)?))
     })?;

@@ -11,16 +11,15 @@ use crate::report::Report;
 pub(crate) static PUSH: Function = Function {
     doc: FunctionDoc {
         name: "push",
-        summary: "Sets the rules for `git push` and for followed branches: quotas, the limits of builds, and the virtual \
-                  machines of flakes.",
+        summary: "Configures `git push` and GitOps deployments: quotas, build limits, and the VMs that run pushed flakes.",
         parameters: &[
-            optional("repositories", "5", "20", "The most repositories that one user may create."),
-            optional("storage", "\"200MiB\"", "\"1GiB\"", "The most space for one user's pushes."),
-            optional("stacks", "10", "50", "The most stacks of one team. Each branch has one."),
-            optional("build_time", "\"10m\"", "\"30m\"", "The longest time for the build of a branch."),
-            optional("build_memory", "\"2GiB\"", "\"4GiB\"", "The most memory of a build."),
-            optional("build_disk", "\"5GiB\"", "\"20GiB\"", "The most disk space for the builds of a team."),
-            optional("build_processes", "256", "1024", "The most processes and threads of a build."),
+            optional("repositories", "5", "20", "The maximum number of repositories per user."),
+            optional("storage", "\"200MiB\"", "\"1GiB\"", "The storage quota for each user's pushes."),
+            optional("stacks", "10", "50", "The maximum number of stacks per team. Each branch has one."),
+            optional("build_time", "\"10m\"", "\"30m\"", "The build timeout."),
+            optional("build_memory", "\"2GiB\"", "\"4GiB\"", "The memory limit of a build."),
+            optional("build_disk", "\"5GiB\"", "\"20GiB\"", "The disk quota for each team's builds."),
+            optional("build_processes", "256", "1024", "The maximum number of processes and threads in a build."),
             optional(
                 "customise",
                 "nix_text(\"vm\", \"{ }\")",
@@ -76,6 +75,6 @@ fn option(arg: &Arg<'_, '_>) -> Option<String> {
     let text = arg.text()?;
     match text.parse::<AttributePath>() {
         Ok(_) => Some(text),
-        Err(error) => arg.reject(format!("{text:?} is not the name of an option: {error}"), None),
+        Err(error) => arg.reject(format!("invalid option name {text:?}: {error}"), None),
     }
 }

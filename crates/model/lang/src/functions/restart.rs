@@ -8,9 +8,8 @@ use crate::docs::{FunctionDoc, optional};
 pub(crate) static RESTART: Function = Function {
     doc: FunctionDoc {
         name: "restart",
-        summary: "The restarts of a replica that has ended or failed its liveness check, for restart = of a service. Without \
-                  arguments, for reload = of a file: restarts the replica when the file has changed, but not all replicas \
-                  at once.",
+        summary: "As a service's restart: the restart policy for replicas that exit or fail their liveness check. As a file's reload, \
+         without arguments: restarts replicas when the file changes, though not all at once.",
         parameters: &[
             optional(
                 "backoff",
@@ -48,7 +47,7 @@ pub(super) fn restart(arg: &Arg<'_, '_>) -> Option<RestartPolicy> {
     match arg.value().unpack_str() {
         Some("on-failure" | "unless-stopped" | "no") => arg.reject(
             "\"restart\" must be \"always\", \"never\" or made by restart()",
-            "a program that runs to completion is a job(), which is only repeated if it fails".to_owned(),
+            "use job() for a workload that runs to completion and is only retried on failure".to_owned(),
         ),
         Some(_) => arg.choice(&[("always", RestartPolicy::default()), ("never", RestartPolicy::NEVER)]),
         None => arg.component("\"always\", \"never\" or made by restart()", |component| match component {

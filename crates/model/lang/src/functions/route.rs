@@ -28,7 +28,7 @@ pub(crate) enum AnyRoute {
 pub(crate) static ROUTE: Function = Function {
     doc: FunctionDoc {
         name: "route",
-        summary: "Leads the requests for a host and a path, or everything that arrives at a port, from a gateway to a service.",
+        summary: "Routes HTTP requests by host and path, or all traffic on a TCP or UDP port, from a gateway to a service.",
         parameters: &[
             positional(
                 "pattern",
@@ -39,15 +39,15 @@ pub(crate) static ROUTE: Function = Function {
             required(
                 "to",
                 "\"web\"",
-                "A service, \"SERVICE:PORT\" unless its port is http or its only one, services with weights like {\"web\": 9, \
-                 \"next\": 1}, redirect() or page().",
+                "The upstream: a service (\"SERVICE:PORT\" unless it has an http port or only one), weighted services like \
+                 {\"web\": 9, \"next\": 1}, redirect() or page().",
             ),
-            optional("strip", "\"/api\"", "None", "The beginning of the path that the service does not get."),
+            optional("strip", "\"/api\"", "None", "A path prefix to strip before forwarding."),
             optional(
                 "http2",
                 "True",
                 "False",
-                "True if the service speaks HTTP/2 without TLS. Calls of gRPC use it anyway.",
+                "True if the upstream speaks cleartext HTTP/2 (h2c). gRPC requests always use it.",
             ),
             optional(
                 "request_headers",
@@ -55,14 +55,14 @@ pub(crate) static ROUTE: Function = Function {
                 "{}",
                 "Headers to set in requests; \"\" removes one.",
             ),
-            optional("response_headers", "{\"Server\": \"\"}", "{}", "Headers to set in answers; \"\" removes one."),
-            optional("max_body", "\"10MiB\"", "None", "The largest body of a request."),
-            optional("timeout", "\"5s\"", "\"1m\"", "The longest wait for the beginning of an answer."),
-            optional("rate_limit", "\"100/s\"", "None", "The most requests of a client on each node, per s, m or h."),
-            optional("allow", "[\"10.0.0.0/8\"]", "None", "The only addresses that are served."),
-            optional("deny", "[\"203.0.113.7\"]", "[]", "The addresses that are refused."),
-            optional("auth", "basic_auth(secret(\"staff\"))", "None", "The login: basic_auth() or forward_auth()."),
-            optional("compress", "True", "False", "True to compress texts with gzip."),
+            optional("response_headers", "{\"Server\": \"\"}", "{}", "Headers to set in responses; \"\" removes one."),
+            optional("max_body", "\"10MiB\"", "None", "The maximum request body size."),
+            optional("timeout", "\"5s\"", "\"1m\"", "How long to wait for the upstream's response headers."),
+            optional("rate_limit", "\"100/s\"", "None", "The rate limit per client and node, in requests per s, m or h."),
+            optional("allow", "[\"10.0.0.0/8\"]", "None", "An allowlist of client addresses or CIDRs."),
+            optional("deny", "[\"203.0.113.7\"]", "[]", "A denylist of client addresses or CIDRs."),
+            optional("auth", "basic_auth(secret(\"staff\"))", "None", "Authentication: basic_auth() or forward_auth()."),
+            optional("compress", "True", "False", "True to gzip text responses."),
             optional(
                 "fallback",
                 "page(\"Back soon\")",
@@ -87,7 +87,7 @@ pub(crate) static ROUTE: Function = Function {
 pub(crate) static REDIRECT: Function = Function {
     doc: FunctionDoc {
         name: "redirect",
-        summary: "Sends the clients of a route elsewhere.",
+        summary: "Responds with an HTTP redirect.",
         parameters: &[
             positional(
                 "url",
@@ -108,7 +108,7 @@ pub(crate) static REDIRECT: Function = Function {
 pub(crate) static PAGE: Function = Function {
     doc: FunctionDoc {
         name: "page",
-        summary: "A fixed answer of a route, for example during maintenance.",
+        summary: "A static response, such as a maintenance page.",
         parameters: &[
             positional(
                 "text",
@@ -129,7 +129,7 @@ pub(crate) static PAGE: Function = Function {
 pub(crate) static BASIC_AUTH: Function = Function {
     doc: FunctionDoc {
         name: "basic_auth",
-        summary: "Asks the clients of a route for a name and a password. The service gets the name as X-Forwarded-User.",
+        summary: "Requires HTTP basic authentication. The upstream receives the user name in X-Forwarded-User.",
         parameters: &[positional("users", "secret(\"staff\")", "The secret with a line USER:PASSWORD for each user.")],
         example: "route(\"shop.example.com/admin/*\", to = \"web\", auth = basic_auth(secret(\"staff\")))",
     },
@@ -142,20 +142,21 @@ pub(crate) static BASIC_AUTH: Function = Function {
 pub(crate) static FORWARD_AUTH: Function = Function {
     doc: FunctionDoc {
         name: "forward_auth",
-        summary: "Lets a service judge each request of a route by its headers. Unless it answers with 2xx, the client gets that answer.",
+        summary: "Delegates authorization to a service, which receives each request's headers. Any response other than 2xx is returned to \
+         the client.",
         parameters: &[
             positional("service", "\"login\"", "The service, or \"SERVICE:PORT\"."),
             optional(
                 "path",
                 "\"/check\"",
                 "\"/\"",
-                "The path that is asked for, with X-Forwarded-Method and X-Forwarded-Uri.",
+                "The path of the auth request, which carries X-Forwarded-Method and X-Forwarded-Uri.",
             ),
             optional(
                 "headers",
                 "[\"X-User\"]",
                 "[]",
-                "The headers of its answer that the request gets. Clients cannot set them.",
+                "Headers to copy from the auth response to the upstream request. Clients cannot set them.",
             ),
         ],
         example: "route(\"shop.example.com\", to = \"web\", auth = forward_auth(\"login\", headers = [\"X-User\"]))",
@@ -183,7 +184,7 @@ fn stream(call: &mut Call<'_, '_>, to: RouteAction, clients: IpRules) -> Option<
             Some(StreamRoute { to, clients })
         }
         _ => {
-            let message = "a route for a port leads to services, and has no options but allow and deny";
+            let message = "a TCP or UDP route must forward to services, and only supports allow and deny";
             call.session.report(Report::new(call.location(call.step("pattern")), message));
             None
         }
@@ -255,9 +256,9 @@ pub(super) fn ranges(arg: &Arg<'_, '_>) -> Option<Vec<IpRange>> {
         let text = item.text()?;
         if text.to_ascii_lowercase().starts_with("::ffff:") {
             return item
-                .reject("clients with IPv4 are known by their IPv4 address", "leave out \"::ffff:\"".to_owned());
+                .reject("IPv4-mapped addresses never match; use the IPv4 address", "leave out \"::ffff:\"".to_owned());
         }
         let range = text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpRange::from));
-        range.or_else(|| item.reject("this is not an address, or a network like \"10.0.0.0/8\"", None))
+        range.or_else(|| item.reject("expected an IP address or a CIDR like \"10.0.0.0/8\"", None))
     })
 }

@@ -34,7 +34,7 @@ pub(crate) static SPREAD: Function = Function {
         name: "spread",
         summary: "Spreads replicas evenly over the values of a label; \"node\" spreads them over all nodes.",
         parameters: &[
-            positional("label", "\"zone\"", "The label, whose values are the domains."),
+            positional("label", "\"zone\"", "The topology label; each of its values is a domain."),
             optional("max", "1", "None", "Hard: the maximum number of replicas in each domain."),
             optional(
                 "max_skew",
@@ -68,7 +68,7 @@ pub(crate) static SPREAD: Function = Function {
 pub(crate) static NEAR: Function = Function {
     doc: FunctionDoc {
         name: "near",
-        summary: "Another service that is near: on a node with the same value of a label.",
+        summary: "An affinity term: matches a service on any node with the same value of a topology label.",
         parameters: &[
             positional("service", "\"db\"", "The other service; it may be the same one."),
             optional_positional("label", "\"zone\"", "\"node\"", "The label; \"node\" means the same node."),
@@ -111,7 +111,7 @@ pub(super) const TALKS_TO: ParameterDoc = optional(
     "Soft: the traffic per second of all replicas with each of these services. Each MiB between nodes costs a point.",
 );
 pub(super) const TOLERATE: ParameterDoc =
-    optional("tolerate", "[\"gpu\"]", "[]", "Taints that do not keep it from a node.");
+    optional("tolerate", "[\"gpu\"]", "[]", "The node taints to tolerate.");
 
 /// Reads the placement rules from the arguments of a service or a job.
 pub(super) fn rules(call: &mut Call<'_, '_>) -> Rules {

@@ -21,8 +21,8 @@ pub(crate) static EXEC: Function = Function {
                 "package",
                 "directory(\"app\")",
                 "None",
-                "The program's own files, from directory() or fetch(). The program starts in their directory, which is also $PACKAGE, and \
-                 is looked for there first.",
+                "Files to ship, from directory() or fetch(). Their directory, $PACKAGE, is the working directory and is searched \
+                 first for the executable.",
             ),
         ],
         example: "exec([\"python3\", \"-m\", \"http.server\", \"$PORT_HTTP\"])",
@@ -73,7 +73,7 @@ pub(crate) static NIXOS: Function = Function {
         parameters: &[
             positional("modules", "[nix_file(\"web.nix\")]", "The modules, from nix_file() or nix_text()."),
             optional("nixpkgs", "\"github:NixOS/nixpkgs/nixos-26.05\"", "None", "The nixpkgs to use."),
-            optional("publish", "{\"http\": 80}", "{}", "The numbers that the service's ports have inside, by name."),
+            optional("publish", "{\"http\": 80}", "{}", "Container ports by port name."),
             optional("ephemeral", "True", "False", "True to keep no state, so that replicas can start on any node."),
         ],
         example: "nixos([nix_text(\"nginx\", \"{ services.nginx.enable = true; }\")], publish = {\"http\": 80})",
@@ -94,7 +94,7 @@ fn nix_source(arg: &Arg<'_, '_>) -> Option<NixSource> {
     if ComponentRef::from_value(arg.value()).is_none() && arg.value().unpack_str().is_some() {
         return arg.text().map(NixSource::Reference);
     }
-    let wanted = "text, nix_file(\"…\") or nix_text(\"name\", \"…\")";
+    let wanted = "a string, nix_file(\"…\") or nix_text(\"name\", \"…\")";
     let code = arg.component(wanted, |component| match component {
         Component::Code(code) => Some(code),
         _ => None,
@@ -111,7 +111,7 @@ pub(super) fn command(arg: &Arg<'_, '_>) -> Option<Vec<String>> {
     if arg.value().unpack_str().is_some()
         && let Some(words) = words(arg.value())
     {
-        let help = format!("write {}; there is no shell that would split it", bracketed(&words));
+        let help = format!("write {}; commands are not run through a shell", bracketed(&words));
         return arg.reject("a command is a list: the program and its arguments", help);
     }
     arg.items(|item| item.text())

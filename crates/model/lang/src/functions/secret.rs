@@ -11,8 +11,8 @@ use crate::value::ComponentRef;
 pub(crate) static SECRET: Function = Function {
     doc: FunctionDoc {
         name: "secret",
-        summary: "A value that is not written in the file, but was stored in the cluster with `icefield secret set`. \
-                  It can be a variable in env, the content of a file, or a header of a log sink.",
+        summary: "Refers to a secret stored in the cluster with `icefield secret set`. Use it in env, as file content, or as a log sink \
+         header.",
         parameters: &[positional("name", "\"db-password\"", "The secret's name, in the namespace of the service.")],
         example: "env = {\"DB_PASSWORD\": secret(\"db-password\")}",
     },
@@ -34,7 +34,7 @@ enum EntryValue {
 /// Reads the argument `env` of a service or a job, or the headers of a log sink.
 pub(super) fn secret_entries(arg: &Arg<'_, '_>) -> Option<SecretEntries> {
     let entries = arg.entries(|_, value| match ComponentRef::from_value(value.value()) {
-        Some(_) => value.component("text or secret()", secret).map(EntryValue::Secret),
+        Some(_) => value.component("a string or secret()", secret).map(EntryValue::Secret),
         None => value.text().map(EntryValue::Text),
     })?;
     let (mut texts, mut secrets) = SecretEntries::default();

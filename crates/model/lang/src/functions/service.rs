@@ -14,7 +14,7 @@ use crate::report::Report;
 pub(crate) static SERVICE: Function = Function {
     doc: FunctionDoc {
         name: "service",
-        summary: "Declares a program that runs continuously, with a number of replicas.",
+        summary: "Declares a long-running, replicated workload.",
         parameters: &[
             positional("name", "\"web\"", "Its name: a-z, 0-9 and '-'."),
             required(
@@ -40,7 +40,8 @@ pub(crate) static SERVICE: Function = Function {
                 "public",
                 "[\"http\"]",
                 "[]",
-                "The ports that anybody may connect to. On a node with a public address, the others are open to nodes only.",
+                "Ports to expose publicly. On nodes with a public address, all other ports only accept connections from cluster \
+                 nodes.",
             ),
             unit::ENV,
             unit::FILES,
@@ -56,7 +57,7 @@ pub(crate) static SERVICE: Function = Function {
                 "layout",
                 "\"packed\"",
                 "\"balanced\"",
-                "\"balanced\" levels the load; \"packed\" fills nodes one by one; \"any\" has no preference.",
+                "\"balanced\" spreads load evenly; \"packed\" bin-packs nodes; \"any\" has no preference.",
             ),
             optional(
                 "move_cost",
@@ -68,8 +69,8 @@ pub(crate) static SERVICE: Function = Function {
                 "gang",
                 "True",
                 "False",
-                "Hard: the replicas are placed all at once, or not at all. With the service itself in affinity, they are \
-                 also near each other.",
+                "Hard: gang scheduling; all replicas are placed at once or not at all. Add the service to its own affinity to \
+                 co-locate them.",
             ),
             steering::PRIORITY,
             steering::NAMESPACE,
@@ -97,8 +98,8 @@ pub(crate) static SERVICE: Function = Function {
                 "restart",
                 "\"never\"",
                 "\"always\"",
-                "The restarts of a replica that has ended or failed its liveness check: \"always\", \"never\", or restart() with \
-                 pauses and a number of attempts.",
+                "The restart policy for replicas that exit or fail their liveness check: \"always\", \"never\", or restart() for a \
+                 custom backoff and attempt limit.",
             ),
             optional(
                 "update",
@@ -110,8 +111,8 @@ pub(crate) static SERVICE: Function = Function {
                 "drain",
                 "\"2s\"",
                 "\"2s\"",
-                "The time that a replica with ports keeps running after it has left service discovery, before \
-                 SIGTERM. Clients may cache a DNS answer for a second.",
+                "The drain period: how long a replica with ports keeps running between leaving service discovery and SIGTERM. \
+                 Clients may cache DNS answers for a second.",
             ),
             steering::AFTER,
             unit::STOP,
@@ -159,7 +160,7 @@ fn replicas(call: &mut Call<'_, '_>, daemon: bool) -> (u32, Option<Autoscale>) {
     }
     if given.is_some() {
         let step = call.step("replicas");
-        let message = "a daemon runs once on every node that fits, so it has no number of replicas";
+        let message = "a daemon runs once on every eligible node, so it cannot set replicas";
         call.session.report(Report::new(call.location(step), message).help("leave out one of the two".to_owned()));
     }
     (0, None)

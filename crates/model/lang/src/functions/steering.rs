@@ -11,14 +11,13 @@ pub(super) const PRIORITY: ParameterDoc = optional(
     "priority",
     "10",
     "0",
-    "If there is not enough room for everything, lower priorities give way. From -1000 to 1000, and at most the \
-     max_priority of its namespace.",
+    "When capacity is short, higher priorities preempt lower ones. From -1000 to 1000, and at most the namespace's max_priority.",
 );
 pub(super) const NAMESPACE: ParameterDoc = optional(
     "namespace",
     "\"team-a\"",
     "None",
-    "The namespace that it belongs to, declared by namespace(). From others, \"team-a/web\" names its service \"web\".",
+    "The namespace, declared with namespace(). Other namespaces refer to its service \"web\" as \"team-a/web\".",
 );
 pub(super) const AFTER: ParameterDoc = optional(
     "after",
@@ -39,7 +38,7 @@ pub(super) fn namespace(call: &mut Call<'_, '_>) -> Option<Name> {
         name if team.stack.may_use(name.as_str()) => Some(name),
         name => {
             let message =
-                format!("{} declares only what is in {}, and not in {name}", team.stack, team.namespace);
+                format!("stack {} is restricted to namespace {} and cannot use {name}", team.stack, team.namespace);
             arg.reject(message, "leave out the namespace".to_owned())
         }
     });

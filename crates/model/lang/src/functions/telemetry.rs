@@ -14,13 +14,13 @@ use crate::report::Report;
 pub(crate) static TELEMETRY: Function = Function {
     doc: FunctionDoc {
         name: "telemetry",
-        summary: "Sets where metrics, traces and alerts go. The cluster measures and keeps a history without it.",
+        summary: "Configures where metrics, traces and alerts are sent. The cluster collects and stores metrics even without it.",
         parameters: &[
             optional(
                 "interval",
                 "\"30s\"",
                 "\"10s\"",
-                "The time between two measurements. A large fleet is measured less often.",
+                "The scrape interval. Large fleets are scraped less often.",
             ),
             optional(
                 "export",
@@ -44,7 +44,7 @@ pub(crate) static TELEMETRY: Function = Function {
                 "dead_mans_switch",
                 "webhook(\"https://hc-ping.com/UUID\")",
                 "None",
-                "The webhook that the leader posts to every 30 s, so that a service outside notices when the whole cluster is gone.",
+                "A webhook that the leader calls every 30s, so that an external monitor can detect a total outage.",
             ),
         ],
         example: "telemetry(export = otlp(\"http://10.0.0.9:4318\"), alerts = [webhook(\"https://chat.example.org/hook\")])",

@@ -15,8 +15,8 @@ use crate::report::Report;
 pub(crate) static TERRAFORM: Function = Function {
     doc: FunctionDoc {
         name: "terraform",
-        summary: "Declares a resource of Terraform, such as a network or a bucket, and returns a reference to it. A reference has the \
-                  resource's attributes, and can be added to a text.",
+        summary: "Declares a Terraform resource, such as a network or a bucket, and returns a reference to it. References expose the \
+         resource's attributes and can be concatenated with strings.",
         parameters: &[
             positional("type", "\"aws_vpc\"", "The resource's type."),
             positional("name", "\"main\"", "Its name."),
@@ -36,7 +36,7 @@ pub(crate) static TERRAFORM: Function = Function {
 pub(crate) static TERRAFORM_DATA: Function = Function {
     doc: FunctionDoc {
         name: "terraform_data",
-        summary: "Declares a data source of Terraform, which looks up something that exists, and returns a reference to it.",
+        summary: "Declares a Terraform data source and returns a reference to it.",
         parameters: &[
             positional("type", "\"aws_route53_zone\"", "The data source's type."),
             positional("name", "\"shop\"", "Its name."),
@@ -72,11 +72,11 @@ fn declare<'v>(call: &mut Call<'_, 'v>, is_data: bool) -> Outcome<'v> {
 pub(crate) static TERRAFORM_OUTPUT: Function = Function {
     doc: FunctionDoc {
         name: "terraform_output",
-        summary: "Hands a value from Terraform to services. `icefield machine apply` stores it as a secret of the cluster, and the \
-                  call can stand wherever secret() can.",
+        summary: "Passes a Terraform output to services. `icefield machine apply` stores it as a cluster secret; use the result anywhere \
+         secret() is accepted.",
         parameters: &[
             positional("name", "\"uploads\"", "The secret's name."),
-            positional("value", "\"s3://uploads\"", "A reference, or a text with references."),
+            positional("value", "\"s3://uploads\"", "A reference, or a string containing references."),
             optional("namespace", "\"team-a\"", "None", "The namespace of the services that use it."),
         ],
         example: "env = {\"BUCKET\": terraform_output(\"uploads\", terraform(\"aws_s3_bucket\", \"uploads\", {}).id)}",
@@ -99,7 +99,7 @@ pub(crate) static TERRAFORM_OUTPUT: Function = Function {
 pub(crate) static TERRAFORM_BACKEND: Function = Function {
     doc: FunctionDoc {
         name: "terraform_backend",
-        summary: "Keeps Terraform's states in a shared store instead of on this computer.",
+        summary: "Stores Terraform state in a remote backend instead of locally.",
         parameters: &[
             positional("type", "\"s3\"", "The backend's type."),
             positional(
@@ -115,7 +115,7 @@ pub(crate) static TERRAFORM_BACKEND: Function = Function {
         let settings = call.field("settings", settings);
         let declared = &mut call.session.declarations.borrow_mut().infrastructure;
         if declared.all.backend.is_some() {
-            call.session.report(Report::new(Location::callee(&call.site), "there is a backend already"));
+            call.session.report(Report::new(Location::callee(&call.site), "terraform_backend() was already called"));
         } else if let Some((kind, settings)) = kind.zip(settings) {
             declared.note(Subject::Backend, call);
             declared.all.backend = Some(Backend { kind, settings });
@@ -127,10 +127,10 @@ pub(crate) static TERRAFORM_BACKEND: Function = Function {
 pub(crate) static PROVIDER: Function = Function {
     doc: FunctionDoc {
         name: "provider",
-        summary: "Sets up a provider of Terraform. aws, azurerm, google, hcloud and proxmox work without it, by their own \
-                  environment variables.",
+        summary: "Configures a Terraform provider. Optional for aws, azurerm, google, hcloud and proxmox, which read their own environment \
+         variables.",
         parameters: &[
-            positional("name", "\"hcloud\"", "The first word of its resources' types."),
+            positional("name", "\"hcloud\"", "The provider's local name, which prefixes its resource types."),
             optional_positional(
                 "settings",
                 "{\"token\": secret(\"hcloud-token\")}",
@@ -138,7 +138,7 @@ pub(crate) static PROVIDER: Function = Function {
                 "Its arguments. Credentials must be secret().",
             ),
             optional("source", "\"hetznercloud/hcloud\"", "None", "Its address in the registry."),
-            optional("version", "\"~> 1.52\"", "None", "The versions that may be used."),
+            optional("version", "\"~> 1.52\"", "None", "The version constraint."),
         ],
         example: "provider(\"aws\", {\"region\": \"eu-central-1\"})",
     },
@@ -206,7 +206,7 @@ pub(super) fn identifier(arg: &Arg<'_, '_>) -> Option<String> {
     if Address::is_identifier(&text) {
         return Some(text);
     }
-    arg.reject("this is no name in Terraform", "use letters, digits, '_' and '-', and begin with a letter".to_owned())
+    arg.reject("invalid Terraform identifier", "use letters, digits, '_' and '-', and begin with a letter".to_owned())
 }
 
 /// Reads a text or a reference.

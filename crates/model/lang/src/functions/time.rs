@@ -18,7 +18,7 @@ pub(crate) static NTP: Function = Function {
                 "interval",
                 "\"8s\"",
                 "None",
-                "The longest time between two requests, for servers of your own. The error bound grows by 5us in each second.",
+                "The maximum poll interval, for servers that you operate. The error bound grows by 5us per second between polls.",
             ),
         ],
         example: "ntp([\"0.pool.ntp.org\", \"1.pool.ntp.org\"])",
@@ -37,7 +37,7 @@ pub(crate) static PTP: Function = Function {
         parameters: &[
             positional("interface", "\"eth0\"", "The network interface."),
             optional("domain", "24", "0", "The number of the domain."),
-            optional("hardware", "False", "True", "False for an interface that cannot take time stamps itself."),
+            optional("hardware", "False", "True", "False if the interface has no hardware timestamping."),
             optional(
                 "gptp",
                 "True",
@@ -48,7 +48,7 @@ pub(crate) static PTP: Function = Function {
                 "accuracy",
                 "\"1us\"",
                 "\"100us\"",
-                "The largest error of the grandmaster and the path. PTP does not tell it, so it is added to the error bound.",
+                "The maximum error of the grandmaster and network path. PTP does not report it, so it is added to the error bound.",
             ),
         ],
         example: "ptp(interface = \"eth0\")",
@@ -67,16 +67,16 @@ pub(crate) static PTP: Function = Function {
 pub(crate) static GPS: Function = Function {
     doc: FunctionDoc {
         name: "gps",
-        summary: "Time from a satellite receiver on each node, for time = of a base.",
+        summary: "Time from a GNSS receiver on each node, for time = of a base.",
         parameters: &[
-            positional("device", "\"/dev/ttyS0\"", "The receiver's serial line."),
+            positional("device", "\"/dev/ttyS0\"", "The receiver's serial device."),
             optional(
                 "pps",
                 "\"/dev/pps0\"",
                 "False",
-                "True if the line has a pulse per second on a control pin, or the device that has it.",
+                "True if the serial port carries a PPS signal on a control pin, or the path of a PPS device.",
             ),
-            optional("baud", "4800", "9600", "The speed of the line."),
+            optional("baud", "4800", "9600", "The baud rate."),
             optional(
                 "latency",
                 "\"150ms\"",
@@ -93,9 +93,9 @@ pub(crate) static GPS: Function = Function {
                 "servers",
                 "[\"0.pool.ntp.org\"]",
                 "[]",
-                "NTP servers that check the receiver, and stand in for it.",
+                "NTP servers used to cross-check the receiver and as a fallback.",
             ),
-            optional("serve_ntp", "[\"10.0.0.0/8\"]", "[]", "The networks that may ask the node for the time."),
+            optional("serve_ntp", "[\"10.0.0.0/8\"]", "[]", "The CIDRs to serve NTP to."),
             optional("serve_ptp", "ptp(\"eth0\")", "None", "The interface on which the node is a grandmaster."),
         ],
         example: "gps(device = \"/dev/ttyS0\", pps = True, serve_ntp = [\"10.0.0.0/8\"])",
@@ -131,5 +131,5 @@ fn pulse(arg: &Arg<'_, '_>) -> Option<Option<Pulse>> {
 pub(super) fn network(arg: &Arg<'_, '_>) -> Option<IpNet> {
     let text = arg.text()?;
     let network = text.parse::<IpNet>().ok().map(|network| network.trunc());
-    network.or_else(|| arg.reject(format!("{text:?} is not a network"), "write it like \"10.0.0.0/8\"".to_owned()))
+    network.or_else(|| arg.reject(format!("invalid CIDR {text:?}"), "write it like \"10.0.0.0/8\"".to_owned()))
 }

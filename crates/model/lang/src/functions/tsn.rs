@@ -13,19 +13,19 @@ use crate::docs::{FunctionDoc, optional, positional, required};
 pub(crate) static FLOW: Function = Function {
     doc: FunctionDoc {
         name: "flow",
-        summary: "Declares one UDP datagram in each period, for which every link of its route is kept free. `icefield plan` shows the \
-                  schedule, and `icefield compile` writes it for nodes and switches.",
+        summary: "Declares a time-sensitive (TSN) flow: one UDP datagram per period, with a reserved window on every link of its route. \
+         `icefield plan` shows the schedule, and `icefield compile` generates the node and switch configuration.",
         parameters: &[
             positional("name", "\"control\"", "Its name."),
             required("source", "\"plc\"", "The node or device that sends."),
             required("to", "\"press\"", "The node or device that receives."),
             required("every", "\"10ms\"", "The period, up to 1s."),
-            required("bytes", "200", "The size of the datagram's data, up to 1,472."),
+            required("bytes", "200", "The payload size in bytes, up to 1,472."),
             optional(
                 "deadline",
                 "\"2ms\"",
                 "None",
-                "The longest time from the opening of its window until it has arrived; by default the period.",
+                "The maximum latency from the start of the send window to arrival; defaults to the period.",
             ),
         ],
         example: "flow(\"control\", source = \"plc\", to = \"press\", every = \"10ms\", bytes = 200, deadline = \"2ms\")",
@@ -50,8 +50,8 @@ pub(crate) static SWITCH: Function = Function {
         parameters: &[
             positional("name", "\"cell\"", "Its name."),
             required("ports", "[\"swp1\", \"swp2\"]", "The names of its ports, in the order of their numbers from 1."),
-            optional("latency", "\"1.5us\"", "\"2us\"", "The time from a frame's arrival until it can leave."),
-            optional("entries", "256", "1024", "The most entries that the gate list of a port can have."),
+            optional("latency", "\"1.5us\"", "\"2us\"", "The forwarding latency."),
+            optional("entries", "256", "1024", "The maximum length of a port's gate control list."),
         ],
         example: "switch(\"cell\", ports = [\"swp1\", \"swp2\"])",
     },
@@ -70,7 +70,7 @@ pub(crate) static SWITCH: Function = Function {
 pub(crate) static DEVICE: Function = Function {
     doc: FunctionDoc {
         name: "device",
-        summary: "Declares a machine that sends or receives flows, and is no node.",
+        summary: "Declares an end station that sends or receives flows but is not a cluster node.",
         parameters: &[positional("name", "\"drive\"", "Its name.")],
         example: "device(\"drive\")",
     },
@@ -91,7 +91,7 @@ pub(crate) static LINK: Function = Function {
             positional("one", "\"plc:eth2\"", "One end: a name, a colon, and a port or network interface."),
             positional("other", "\"hall:swp3\"", "The other end."),
             optional("speed", "\"100Mbit\"", "\"1Gbit\"", "The speed."),
-            optional("delay", "\"1us\"", "\"500ns\"", "The time that a bit takes from end to end."),
+            optional("delay", "\"1us\"", "\"500ns\"", "The propagation delay."),
             optional(
                 "queues",
                 "7",
@@ -102,9 +102,9 @@ pub(crate) static LINK: Function = Function {
                 "shaper",
                 "\"launch-time\"",
                 "\"gates\"",
-                "The way in which a node keeps to the schedule: \"gates\" (taprio), or \"launch-time\" (mqprio and etf).",
+                "The traffic shaper on nodes: \"gates\" (taprio) or \"launch-time\" (mqprio and etf).",
             ),
-            optional("offload", "True", "False", "True if a node's interface does that itself."),
+            optional("offload", "True", "False", "True to offload shaping to the NIC."),
         ],
         example: "link(\"plc:eth2\", \"hall:swp3\", speed = \"100Mbit\")",
     },
@@ -132,19 +132,19 @@ pub(crate) static TSN: Function = Function {
                 "precision",
                 "\"5us\"",
                 "\"1us\"",
-                "The most by which the clocks of two machines differ, plus the variation of the switches' latencies.",
+                "The maximum clock offset between two machines, plus the variation in switch latency.",
             ),
             optional(
                 "jitter",
                 "\"100us\"",
                 "\"20us\"",
-                "The most by which a frame leaves late after its window has opened.",
+                "The maximum transmit delay after a frame's window opens.",
             ),
             optional(
                 "best_effort",
                 "False",
                 "True",
-                "False if the flows may leave no room for a frame of full size of other traffic.",
+                "False to allow schedules with no gap for a full-size best-effort frame.",
             ),
             optional("first_vlan", "2000", "100", "The VLAN of the first flow. Each further one gets the next."),
             optional(
@@ -165,7 +165,7 @@ pub(crate) static TSN: Function = Function {
             first_vlan: call.field_or("first_vlan", usual.first_vlan, |arg| arg.integer(2, 4_094)),
             subnet: call.field_or("subnet", usual.subnet, |arg| match network(arg)? {
                 IpNet::V4(subnet) => Some(subnet),
-                IpNet::V6(_) => arg.reject("flows have addresses of IPv4", None),
+                IpNet::V6(_) => arg.reject("the subnet for flows must be IPv4", None),
             }),
         };
         declare(call, |network| {
@@ -186,7 +186,7 @@ fn declare<'v>(call: &Call<'_, 'v>, add: impl FnOnce(&mut Network) -> Option<Par
 fn port(arg: &Arg<'_, '_>) -> Option<PortName> {
     let text = arg.text()?;
     let Some((owner, port)) = text.split_once(':') else {
-        return arg.reject(format!("{text:?} names no port"), format!("write it like \"{text}:eth1\""));
+        return arg.reject(format!("missing port in {text:?}"), format!("write it like \"{text}:eth1\""));
     };
     Some(PortName { owner: arg.as_name(owner)?, port: port.to_owned() })
 }
@@ -197,6 +197,6 @@ fn speed(arg: &Arg<'_, '_>) -> Option<u32> {
     let in_unit = |(unit, megabits): (&str, f64)| Some(text.strip_suffix(unit)?.parse::<f64>().ok()? * megabits);
     match [("Mbit", 1.0), ("Gbit", 1e3)].into_iter().find_map(in_unit) {
         Some(megabits) => Some(megabits as u32),
-        None => arg.reject(format!("{text:?} is not a speed"), "write it like \"100Mbit\" or \"2.5Gbit\"".to_owned()),
+        None => arg.reject(format!("invalid link speed {text:?}"), "write it like \"100Mbit\" or \"2.5Gbit\"".to_owned()),
     }
 }

@@ -32,7 +32,7 @@ pub(super) const PROCESS: ParameterDoc = optional(
     "process",
     "process(umask = \"077\")",
     "None",
-    "The groups, limits and other surroundings of the program, made by process().",
+    "Groups, rlimits and other execution settings, from process().",
 );
 pub(super) const CPU: ParameterDoc = optional(
     "cpu",
@@ -47,13 +47,13 @@ pub(super) const MEMORY: ParameterDoc = optional(
     "Memory reserved for each replica or run; also its limit. For a service also auto().",
 );
 pub(super) const RESOURCES: ParameterDoc =
-    optional("resources", "{\"gpu\": 1}", "{}", "Other resources of nodes that each replica or run needs.");
+    optional("resources", "{\"gpu\": 1}", "{}", "Extended resources requested by each replica or run.");
 pub(super) const VOLUMES: ParameterDoc = optional(
     "volumes",
     "{\"data\": \"10GiB\"}",
     "{}",
-    "Directories that outlive the program, by name: nfs(), rbd(), or volume() or a size, which tie it to its node. Each \
-     replica has its own directories; all runs of a job share them.",
+    "Persistent volumes by name: nfs(), rbd(), or a local volume() or size, which pins the replica to its node. Each replica has \
+     its own volumes; all runs of a job share them.",
 );
 pub(super) const PORTS: ParameterDoc = optional(
     "ports",
@@ -65,27 +65,27 @@ pub(super) const ENV: ParameterDoc = optional(
     "env",
     "{\"KEY\": \"value\"}",
     "{}",
-    "Environment variables: secret(), or text, which may refer to variables like $PORT_HTTP.",
+    "Environment variables: secret(), or strings, which may refer to variables like $PORT_HTTP.",
 );
 pub(super) const FILES: ParameterDoc =
-    optional("files", "[file(\"app.toml\", content = \"…\")]", "[]", "Files for each replica or run, made by file().");
+    optional("files", "[file(\"app.toml\", content = \"…\")]", "[]", "Config files for each replica or run, from file().");
 pub(super) const USES: ParameterDoc = optional(
     "uses",
     "[\"db\"]",
     "[]",
-    "Services that the program connects to. It finds them by files, by $DB_HOST, and for fixed ports by $DB_PORT_HTTP.",
+    "Services that it connects to. They are discoverable through endpoint files, $DB_HOST and, for fixed ports, $DB_PORT_HTTP.",
 );
 pub(super) const STOP: ParameterDoc = optional(
     "stop",
     "signal(\"QUIT\")",
     "None",
-    "The signal that asks it to end. By default, all of its processes get SIGTERM.",
+    "The stop signal. By default, all processes receive SIGTERM.",
 );
 pub(super) const STOP_GRACE: ParameterDoc = optional(
     "stop_grace",
     "\"10s\"",
     "\"10s\"",
-    "The time that all of its processes have to end after that signal. Then they are killed.",
+    "The termination grace period between the stop signal and SIGKILL.",
 );
 
 /// Reads the unit from the arguments of a service or a job, and the names of its data. Parameters that one of these functions lacks
@@ -144,7 +144,7 @@ fn size(call: &mut Call<'_, '_>, default_memory: Bytes) -> (Cpu, Bytes, Option<A
 
 fn run(arg: &Arg<'_, '_>) -> Option<Run> {
     if let Some(words) = words(arg.value()) {
-        let message = "\"run\" must say how: exec(), nix(), nixos(), container() or microvm()";
+        let message = "\"run\" must be a call to exec(), nix(), nixos(), container() or microvm()";
         return arg.reject(message, format!("write exec({})", bracketed(&words)));
     }
     arg.component("made by exec(), nix(), nixos(), container() or microvm()", |component| match component {
@@ -157,7 +157,7 @@ fn user(arg: &Arg<'_, '_>) -> Option<SystemUser> {
     let text = if arg.value().get_type() == "int" { arg.value().to_str() } else { arg.text()? };
     match SystemUser::new(&text) {
         Ok(user) => Some(user),
-        Err(error) => arg.reject(error.to_string(), "write a name of /etc/passwd, or a number".to_owned()),
+        Err(error) => arg.reject(error.to_string(), "use a user name from /etc/passwd, or a UID".to_owned()),
     }
 }
 

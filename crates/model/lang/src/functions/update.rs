@@ -22,25 +22,26 @@ const HEALTHY_FOR: ParameterDoc = optional(
     "healthy_for",
     "\"5s\"",
     "None",
-    "The time that a new replica must be healthy to count. By default ten seconds for the first one, and one for the others.",
+    "How long a new replica must stay healthy to count as available. Defaults to ten seconds for the first replica and one second \
+     for the rest.",
 );
 const DEADLINE: ParameterDoc = optional(
     "deadline",
     "\"2m\"",
     "None",
-    "The time limit of a step. After that the update has failed. By default one minute, or longer if the grace of the health \
-     check, stop_grace or healthy_for need it.",
+    "The progress deadline: the update fails if a step takes longer. Defaults to one minute, or more if the health check's grace, \
+     stop_grace or healthy_for require it.",
 );
 const ROLLBACK: ParameterDoc =
-    optional("rollback", "True", "True", "True if a failed update returns to the last good revision.");
+    optional("rollback", "True", "True", "True to roll back to the last good revision if the update fails.");
 const MANUAL_PROMOTION: ParameterDoc =
     optional("manual_promotion", "True", "False", "Wait for `icefield rollout promote` instead of for a time.");
 
 pub(crate) static ROLLING: Function = Function {
     doc: FunctionDoc {
         name: "rolling",
-        summary: "Updates a few replicas at a time; each must be healthy before the next. Without max_unavailable and max_surge, a \
-                  stateless service starts an extra replica first, if there is room.",
+        summary: "Updates a few replicas at a time, waiting for each to become healthy. Without max_unavailable and max_surge, a stateless \
+         service surges by one replica if capacity allows.",
         parameters: &[MAX_UNAVAILABLE, MAX_SURGE, HEALTHY_FOR, DEADLINE, ROLLBACK],
         example: "update = rolling(max_unavailable = 0, max_surge = 1, healthy_for = \"5s\")",
     },
@@ -55,7 +56,7 @@ pub(crate) static ROLLING: Function = Function {
 pub(crate) static CANARY: Function = Function {
     doc: FunctionDoc {
         name: "canary",
-        summary: "Updates a few replicas first, which must prove themselves; then the others as rolling() does.",
+        summary: "Updates a few canary replicas first. If they stay healthy, the rest follow in a rolling update.",
         parameters: &[
             optional("count", "1", "1", "The number of replicas to update first."),
             optional("percent", "10", "None", "The percentage to update first, instead of a number; at least one."),
@@ -85,7 +86,7 @@ pub(crate) static CANARY: Function = Function {
         let count = call.field("count", |arg| arg.integer(1, i64::from(u32::MAX)));
         let percent = call.field("percent", |arg| arg.integer(1, 100));
         if count.is_some() && percent.is_some() {
-            report_both(call, "percent", "count and percent both say how many are first");
+            report_both(call, "percent", "count and percent are mutually exclusive");
         }
         let share = percent.map(Share::Percent).or(count.map(Share::Count)).unwrap_or(Share::Count(1));
         let wait = wait(call, DEFAULT_BAKE_TIME);
@@ -98,7 +99,7 @@ pub(crate) static CANARY: Function = Function {
 pub(crate) static BLUE_GREEN: Function = Function {
     doc: FunctionDoc {
         name: "blue_green",
-        summary: "Starts all new replicas beside the old ones; once all have proved themselves, discovery switches to them.",
+        summary: "Starts a full set of new replicas alongside the old ones, and switches service discovery once all are ready.",
         parameters: &[
             optional(
                 "bake_time",
@@ -164,7 +165,7 @@ fn wait(call: &mut Call<'_, '_>, default: Millis) -> Wait {
     let hold = call.field("bake_time", |arg| arg.millis());
     let manual_promotion = call.field_or("manual_promotion", false, |arg| arg.flag());
     if manual_promotion && hold.is_some() {
-        report_both(call, "bake_time", "it waits either for a time or for someone who confirms");
+        report_both(call, "bake_time", "bake_time and manual_promotion are mutually exclusive");
     }
     if manual_promotion { Wait::Promotion } else { Wait::Hold(hold.unwrap_or(default)) }
 }

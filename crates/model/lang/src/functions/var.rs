@@ -11,11 +11,11 @@ use crate::report::Report;
 pub(crate) static VAR: Function = Function {
     doc: FunctionDoc {
         name: "var",
-        summary: "A value from the command line: -D NAME=VALUE. It is read as a number, or as True or False, if the \
-                  default is one. A team's declaration also has \"namespace\", and \"environment\": \"production\" or its branch.",
+        summary: "Reads a variable set with -D NAME=VALUE. It is parsed as a number or boolean if the default is one. Team stacks also get \
+         \"namespace\" and \"environment\" (\"production\" or the branch).",
         parameters: &[
             positional("name", "\"replicas\"", "The name."),
-            optional("default", "6", "…", "The value if none was given. Without it, one must be given."),
+            optional("default", "6", "…", "The default value. Without one, the variable is required."),
         ],
         example: "replicas = var(\"replicas\", default = 6)",
     },
@@ -34,16 +34,16 @@ fn var<'v>(call: &mut Call<'_, 'v>) -> Outcome<'v> {
             Err(wanted) => {
                 let message = format!("-D {name}={text}: {text:?} is not {wanted}, as its default is");
                 call.session
-                    .report(Report::new(location, message).help(format!("give -D {name}={}", example(default))));
+                    .report(Report::new(location, message).help(format!("pass -D {name}={}", example(default))));
                 Outcome::Invalid
             }
         },
         (None, Some(default)) => Outcome::Given(default),
         (None, None) => {
-            let report = Report::new(location, format!("the variable {name:?} is not given"));
+            let report = Report::new(location, format!("variable {name:?} is not set"));
             let push =
                 if call.session.team.is_some() { format!(" (git push -o set={name}=…)") } else { String::new() };
-            let help = format!("give -D {name}=…{push}, or write var({name:?}, default = …)");
+            let help = format!("pass -D {name}=…{push}, or write var({name:?}, default = …)");
             call.session.report(report.label("it has no default").help(help));
             Outcome::Invalid
         }

@@ -12,8 +12,7 @@ use crate::report::Report;
 pub(crate) static VOLUME: Function = Function {
     doc: FunctionDoc {
         name: "volume",
-        summary: "A directory on the node that outlives the replica, and ties it to the node that it was first placed \
-                  on. A size alone means the same.",
+        summary: "A local persistent volume, which pins the replica to the node it is first placed on. A plain size is equivalent.",
         parameters: &[
             optional(
                 "size",
@@ -25,8 +24,8 @@ pub(crate) static VOLUME: Function = Function {
                 "name",
                 "\"orders\"",
                 "None",
-                "A name for the data. A service that is renamed and keeps this name keeps the data. Only one volume of a \
-                 service can have one; the others go along with it.",
+                "A stable name, so that the data survives renaming the service. Only one volume per service can be named; the \
+                 others follow it.",
             ),
         ],
         example: "volumes = {\"data\": volume(size = \"10GiB\")}",
@@ -42,8 +41,8 @@ pub(crate) static VOLUME: Function = Function {
 pub(crate) static NFS: Function = Function {
     doc: FunctionDoc {
         name: "nfs",
-        summary: "A directory that a server exports by NFS, mounted for the replica. It does not tie the replica to a \
-                  node. Unless it is shared, another node gets it only after the last one has certainly released it.",
+        summary: "An NFS mount. It does not pin the replica to a node. Unless shared, another node mounts it only once the previous one is \
+         known to have released it.",
         parameters: &[
             positional("server", "\"10.0.0.5\"", "The server."),
             positional("path", "\"/export/db\"", "The exported path."),
@@ -65,8 +64,8 @@ pub(crate) static NFS: Function = Function {
 pub(crate) static RBD: Function = Function {
     doc: FunctionDoc {
         name: "rbd",
-        summary: "A Ceph block device, mounted for the replica. It does not tie the replica to a node: another node \
-                  gets it after the last one has certainly released it.",
+        summary: "A Ceph RBD volume. It does not pin the replica to a node; another node mounts it only once the previous one is known to \
+         have released it.",
         parameters: &[
             positional("pool", "\"data\"", "The pool."),
             positional("image", "\"db\"", "The image. It must exist and have a file system."),
