@@ -16,7 +16,7 @@ pub struct VolumeId(u64);
 
 /// The error for a text that is not a [`VolumeId`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a volume ID looks like vol-3f9a0c41d27be856")]
+#[error("invalid volume ID: expected one like vol-3f9a0c41d27be856")]
 pub struct InvalidVolumeId;
 
 impl VolumeId {

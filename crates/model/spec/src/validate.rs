@@ -107,7 +107,7 @@ impl<'a> Check<'a> {
         if spec.schema != SCHEMA_VERSION {
             self.report(
                 "schema",
-                format!("this is schema {}, this icefield reads schema {SCHEMA_VERSION}", spec.schema),
+                format!("unsupported schema {}: this version of icefield reads schema {SCHEMA_VERSION}", spec.schema),
             );
         }
         if spec.lease.is_some_and(|lease| !(Spec::MIN_LEASE..=Spec::MAX_LEASE).contains(&lease)) {

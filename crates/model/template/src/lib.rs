@@ -36,7 +36,7 @@ const NAME: &str = "template";
 
 /// Advice for files whose own language has the same braces.
 const RAW_ADVICE: &str =
-    "if these braces belong to the file itself, put them between {% raw %} and {% endraw %}, or leave out template()";
+    "for literal braces, wrap them in {% raw %} and {% endraw %}, or remove template()";
 
 fn environment() -> Environment<'static> {
     let mut environment = Environment::new();
@@ -54,7 +54,7 @@ fn render_template(template: &str, data: &TemplateData) -> Result<String, miniji
     let mut out = BoundedBuffer(Vec::new());
     parsed.render_captured_to(values(data), &mut out)?;
     let text = String::from_utf8(out.0);
-    text.map_err(|_| minijinja::Error::new(minijinja::ErrorKind::WriteFailure, "it gives no text"))
+    text.map_err(|_| minijinja::Error::new(minijinja::ErrorKind::WriteFailure, "the output is not valid UTF-8"))
 }
 
 /// A buffer that holds at most [`MAX_OUTPUT`] bytes.
@@ -79,8 +79,8 @@ fn convert_error(error: &minijinja::Error, in_full: bool) -> TemplateError {
     use minijinja::ErrorKind;
     let message = match (error.kind(), error.detail()) {
         (ErrorKind::OutOfFuel, _) => format!("the template takes more than {MAX_STEPS} steps"),
-        (ErrorKind::WriteFailure, _) => format!("the template gives more than {MAX_OUTPUT} bytes"),
-        (ErrorKind::UndefinedError, _) => "it uses a value that does not exist".into(),
+        (ErrorKind::WriteFailure, _) => format!("the template produces more than {MAX_OUTPUT} bytes"),
+        (ErrorKind::UndefinedError, _) => "undefined value".into(),
         (kind, Some(detail)) if in_full => format!("{kind}: {detail}"),
         (kind, _) => kind.to_string(),
     };

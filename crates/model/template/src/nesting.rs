@@ -29,8 +29,8 @@ pub(super) fn check_nesting(template: &str) -> Result<(), TemplateError> {
             _ => length += 1,
         }
         if length > MAX_TAG_TOKENS {
-            let message = format!("more than {MAX_TAG_TOKENS} words and signs are in one pair of braces");
-            return error(message, "give parts of it names with set");
+            let message = format!("more than {MAX_TAG_TOKENS} tokens in one tag");
+            return error(message, "extract subexpressions with set");
         }
         if branches > MAX_BRANCHES {
             let message = format!("the template has more than {MAX_BRANCHES} elif");

@@ -78,7 +78,7 @@ fn reference(dotted: &str) -> Result<Option<Reference>, TemplateError> {
             ("endpoint" | "ports", Some(port)) => Ok(Some(Reference::Port(port))),
             ("volumes", Some(volume)) => Ok(Some(Reference::Volume(volume))),
             (_, Some(secret)) => Ok(Some(Reference::Secret(secret))),
-            (_, None) => fail(format!("\"{text}\" cannot be a name"), None),
+            (_, None) => fail(format!("invalid name \"{text}\""), None),
         },
         ["endpoints", service, port] => match (name(service), name(port)) {
             (Some(service), Some(port)) => Ok(Some(Reference::Endpoints { service: service.into(), port })),
@@ -96,18 +96,18 @@ fn reference(dotted: &str) -> Result<Option<Reference>, TemplateError> {
             Some(format!("for the replicas of another service, write endpoints.{service}.{port}")),
         ),
         [whole, ..] if whole == "index" || TEXTS.contains(&whole) => fail(
-            format!("\"{whole}\" has no parts, and \"{dotted}\" names one"),
+            format!("\"{whole}\" has no attributes, so \"{dotted}\" is invalid"),
             Some(format!("write {{{{ {whole} }}}}")),
         ),
         [first, ..] => match MAPS.iter().find(|(map, _)| *map == first) {
-            Some((_, example)) => fail(format!("\"{dotted}\" does not say which; it is written like {example}"), None),
+            Some((_, example)) => fail(format!("\"{dotted}\" is incomplete; write it like {example}"), None),
             None => {
                 let known = MAPS.iter().map(|(map, _)| *map).chain(TEXTS).chain(["index"]);
                 let help = match nearest(first, known.clone()) {
                     Some(near) => format!("did you mean \"{near}\"?"),
                     None => format!("known: {}; {RAW_ADVICE}", known.collect::<Vec<_>>().join(", ")),
                 };
-                fail(format!("there is no \"{first}\" in templates"), Some(help))
+                fail(format!("unknown template variable \"{first}\""), Some(help))
             }
         },
         [] => Ok(None),

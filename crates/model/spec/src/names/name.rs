@@ -14,7 +14,7 @@ pub struct Name(Arc<str>);
 
 /// The error for a text that is not a [`Name`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not a name: {reason}")]
+#[error("invalid name {text:?}: {reason}")]
 pub struct InvalidName {
     text: String,
     reason: &'static str,
@@ -37,7 +37,7 @@ impl Name {
             return fail("it is longer than 63 characters");
         }
         if !text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-') {
-            return fail("only a-z, 0-9 and '-' may stand in it");
+            return fail("only a-z, 0-9 and '-' are allowed");
         }
         if text.starts_with('-') || text.ends_with('-') {
             return fail("it must start and end with a letter or digit");

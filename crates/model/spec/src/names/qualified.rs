@@ -6,7 +6,7 @@ use crate::{Job, Name, Service, ServiceName, Spec};
 
 /// The error for two services or jobs that would have the same name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("two services or jobs would be called {0}")]
+#[error("duplicate service or job name {0}")]
 pub struct SameName(pub ServiceName);
 
 impl Spec {

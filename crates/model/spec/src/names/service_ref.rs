@@ -72,10 +72,10 @@ impl fmt::Debug for ServiceRef {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotFound {
     /// No service has the name.
-    #[error("there is none")]
+    #[error("not found")]
     Unknown,
     /// Several other namespaces have a service of this name.
-    #[error("several namespaces have one: {}", self.candidates())]
+    #[error("exists in several namespaces: {}", self.candidates())]
     Ambiguous(Vec<ServiceName>),
 }
 

@@ -13,7 +13,7 @@ pub struct SystemGroup(String);
 
 /// The error for a text that is not a [`SystemGroup`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not a group: {reason}")]
+#[error("invalid group {text:?}: {reason}")]
 pub struct InvalidSystemGroup {
     text: String,
     reason: &'static str,

@@ -11,7 +11,7 @@ pub struct SystemUser(String);
 
 /// The error for a text that is not a [`SystemUser`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not a system user: {reason}")]
+#[error("invalid system user {text:?}: {reason}")]
 pub struct InvalidSystemUser {
     text: String,
     reason: &'static str,
@@ -71,7 +71,7 @@ pub(crate) fn account_name(text: &str) -> Result<String, &'static str> {
         return match text.parse::<u32>() {
             Ok(0) => Ok("root".into()),
             // The kernel reads these numbers as "no change".
-            Ok(0xffff | u32::MAX) | Err(_) => Err("no process can have this number"),
+            Ok(0xffff | u32::MAX) | Err(_) => Err("the ID is out of range"),
             Ok(number) => Ok(number.to_string()),
         };
     }
@@ -81,7 +81,7 @@ pub(crate) fn account_name(text: &str) -> Result<String, &'static str> {
     let starts_well = text.starts_with(|first: char| first.is_ascii_alphabetic() || first == '_');
     let is_known = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b'.');
     if !starts_well || !text.bytes().all(is_known) {
-        return Err("a name starts with a letter or '_' and has letters, digits, '_', '-' and '.'");
+        return Err("must start with a letter or '_' and contain only letters, digits, '_', '-' and '.'");
     }
     Ok(text.to_owned())
 }

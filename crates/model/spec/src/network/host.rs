@@ -19,7 +19,7 @@ pub struct Host(String);
 
 /// The error for a text that is not a [`Host`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not the address of a machine: {reason}")]
+#[error("invalid host {text:?}: {reason}")]
 pub struct InvalidHost {
     text: String,
     reason: &'static str,
@@ -38,8 +38,8 @@ impl Host {
         let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
         if let Ok(ip) = bare.unwrap_or(text).parse::<IpAddr>() {
             return match ip {
-                _ if ip.is_unspecified() || ip.is_multicast() => fail("it is not the address of one machine"),
-                IpAddr::V4(_) if bare.is_some() => fail("only an IPv6 address may stand in brackets"),
+                _ if ip.is_unspecified() || ip.is_multicast() => fail("not a unicast address"),
+                IpAddr::V4(_) if bare.is_some() => fail("brackets are only allowed around IPv6 addresses"),
                 _ => Ok(Self(ip.to_string())),
             };
         }
@@ -50,15 +50,15 @@ impl Host {
                 && !label.ends_with('-')
         };
         if text.len() > Self::MAX_LEN || !text.split('.').all(is_label) {
-            return fail("write an IP address or a host name, without a port");
+            return fail("expected an IP address or a host name, without a port");
         }
         // Resolvers read "10.1" and "0x7f000001" as IPv4 addresses, although they look like host names.
         let last = text.rsplit('.').next().unwrap_or(text);
         let is_number =
             |digits: &str, hex| digits.bytes().all(|b| b.is_ascii_digit() || (hex && b.is_ascii_hexdigit()));
         match last.strip_prefix("0x").or_else(|| last.strip_prefix("0X")) {
-            Some(digits) if is_number(digits, true) => fail("a host name does not end in a number"),
-            None if is_number(last, false) => fail("a host name does not end in a number"),
+            Some(digits) if is_number(digits, true) => fail("the last label of a host name cannot be a number"),
+            None if is_number(last, false) => fail("the last label of a host name cannot be a number"),
             _ => Ok(Self(text.to_owned())),
         }
     }

@@ -102,7 +102,7 @@ pub struct PortRange {
 
 /// The error for a text that is not a [`PortRange`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a range of ports; write it like \"20000-31999\"")]
+#[error("invalid port range {0:?}: expected one like \"20000-31999\"")]
 pub struct InvalidPortRange(String);
 
 impl PortRange {
@@ -177,7 +177,7 @@ impl JsonSchema for PortRange {
         schemars::json_schema!({
             "type": "string",
             "pattern": "^[0-9]+-[0-9]+$",
-            "description": "Ports, both ends included: \"20000-31999\".",
+            "description": "An inclusive port range: \"20000-31999\".",
         })
     }
 }

@@ -24,10 +24,10 @@ pub enum InvalidAttributePath {
     #[error("a dot is missing after a quoted name")]
     MissingDot,
     /// A quoted name contains `${`, which would insert the value of an expression.
-    #[error("\"${{\" would insert a value; write \"\\${{\" for the characters themselves")]
+    #[error("\"${{\" starts an interpolation; escape it as \"\\${{\"")]
     Interpolation,
     /// The text contains a NUL character, which Nix cannot read.
-    #[error("it holds a NUL character")]
+    #[error("it contains a NUL character")]
     Nul,
 }
 

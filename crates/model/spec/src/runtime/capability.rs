@@ -56,7 +56,7 @@ pub struct Capability(u8);
 
 /// The error for a text that is not a [`Capability`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a capability of Linux")]
+#[error("unknown Linux capability {0:?}")]
 pub struct InvalidCapability(String);
 
 impl Capability {
@@ -116,7 +116,7 @@ impl JsonSchema for Capability {
 
     fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
         schemars::json_schema!({
-            "description": "A capability of Linux, without the prefix CAP_.",
+            "description": "A Linux capability, without the CAP_ prefix.",
             "enum": &NAMES[..],
         })
     }

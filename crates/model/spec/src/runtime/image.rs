@@ -92,7 +92,7 @@ pub struct ImageReference {
 
 /// The error for a text that is not an [`ImageReference`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{text:?} is not the name of an image: {reason}")]
+#[error("invalid image reference {text:?}: {reason}")]
 pub struct InvalidImage {
     text: String,
     reason: &'static str,
@@ -128,13 +128,13 @@ impl FromStr for ImageReference {
             return invalid("it is too long");
         }
         if !is_word(registry, b".-:[]") {
-            return invalid("the registry is no host name");
+            return invalid("the registry is not a valid host name");
         }
         if !repository.split('/').all(|part| is_word(part, b"._-")) || repository.contains(char::is_uppercase) {
-            return invalid("a repository has only small letters, digits, '.', '_', '-' and '/'");
+            return invalid("a repository may only contain lowercase letters, digits, '.', '_', '-' and '/'");
         }
         if !is_word(tag, b"._-") {
-            return invalid("a tag has only letters, digits, '.', '_' and '-'");
+            return invalid("a tag may only contain letters, digits, '.', '_' and '-'");
         }
         if digest.is_some_and(|digest| !Self::is_digest(digest)) {
             return invalid("a digest is \"sha256:\" and 64 hexadecimal digits");

@@ -120,7 +120,7 @@ impl JsonSchema for Limit {
 
     fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
         schemars::json_schema!({
-            "description": "The limit of a process: a number, or \"unlimited\".",
+            "description": "An rlimit: a number, or \"unlimited\".",
             "anyOf": [{ "type": "integer", "minimum": 0 }, { "const": Self::UNLIMITED }],
         })
     }

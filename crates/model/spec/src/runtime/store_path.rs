@@ -30,24 +30,24 @@ impl StorePath {
             return fail("it is too long");
         }
         let Some((store, last)) = text.rsplit_once('/').filter(|(store, _)| store.starts_with('/')) else {
-            return fail("it is written whole, like \"/nix/store/<hash>-<name>\"");
+            return fail("must be absolute, like \"/nix/store/<hash>-<name>\"");
         };
         if store.split('/').skip(1).any(|part| matches!(part, "" | "." | "..")) {
-            return fail("no part of it may be empty, \".\" or \"..\"");
+            return fail("no component may be empty, \".\" or \"..\"");
         }
         if !store.bytes().all(|b| b.is_ascii_graphic()) {
-            return fail("no white space or control character may stand in it");
+            return fail("must not contain whitespace or control characters");
         }
         let Some((hash, name)) = last.split_once('-').filter(|(_, name)| !name.is_empty()) else {
-            return fail("its last part is a hash, '-' and a name");
+            return fail("must end in <hash>-<name>");
         };
         if hash.len() != 32
             || !hash.bytes().all(|b| b.is_ascii_digit() || (b.is_ascii_lowercase() && !b"eotu".contains(&b)))
         {
-            return fail("its hash has 32 characters of 0-9 and a-z without e, o, t, u");
+            return fail("the hash must be 32 characters of 0-9 and a-z without e, o, t, u");
         }
         if !name.bytes().all(|b| b.is_ascii_alphanumeric() || b"+-._?=".contains(&b)) {
-            return fail("only letters, digits and +-._?= may stand in its name");
+            return fail("the name may only contain letters, digits and +-._?=");
         }
         Ok(Self(text.into()))
     }

@@ -110,7 +110,7 @@ pub struct Level(u64);
 
 /// A number that is no [`Level`].
 #[derive(Debug, Clone, Copy, PartialEq, thiserror::Error)]
-#[error("{0} is not a target from 0.001 to 10^12")]
+#[error("invalid target {0}: must be from 0.001 to 10^12")]
 pub struct InvalidLevel(f64);
 
 impl TryFrom<f64> for Level {

@@ -36,10 +36,9 @@ impl Spec {
                 continue;
             }
             let message =
-                format!("priority {priority} is above the highest of {:?}, which is {most}", namespace.as_str());
+                format!("priority {priority} exceeds the max_priority of namespace {:?}, which is {most}", namespace.as_str());
             let help = format!(
-                "write priority = {most} or less; a deployer of all namespaces can allow more: namespace({:?}, \
-                 max_priority = {priority})",
+                "use priority = {most} or less, or have a cluster-wide deployer raise it: namespace({:?}, max_priority = {priority})",
                 namespace.as_str()
             );
             problems.add(Problem::new(format!("{field}.{name}.priority"), message).help(help));

@@ -88,7 +88,7 @@ impl schemars::JsonSchema for Amount {
     fn json_schema(generator: &mut schemars::SchemaGenerator) -> schemars::Schema {
         let bytes = generator.subschema_for::<Bytes>();
         schemars::json_schema!({
-            "description": "An amount of a resource: a number of pieces, or bytes (\"10GiB\").",
+            "description": "A resource quantity: a count, or bytes (\"10GiB\").",
             "anyOf": [{ "type": "integer", "minimum": 0, "maximum": Self::MAX }, bytes],
         })
     }

@@ -70,8 +70,8 @@ pub(crate) fn parse(
         let known: Vec<_> = suffixes.iter().map(|s| s.text).filter(|t| !t.is_empty()).collect();
         let known_units = known.join(", ");
         match likely_unit(unit, &known) {
-            Some(likely) => fail(format!("there is no unit {unit:?}; did you mean \"{number}{likely}\"?")),
-            None => fail(format!("unknown unit {:?}; known are {known_units}", clip(unit))),
+            Some(likely) => fail(format!("unknown unit {unit:?}; did you mean \"{number}{likely}\"?")),
+            None => fail(format!("unknown unit {:?}; expected one of {known_units}", clip(unit))),
         }
     })?;
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
@@ -359,7 +359,7 @@ macro_rules! quantity_serde {
     };
 }
 
-quantity_serde!(Cpu, 1000, r"^[0-9]+(\.[0-9]+)?m?$", "CPU: cores (0.5), or thousandths of one (\"500m\").");
+quantity_serde!(Cpu, 1000, r"^[0-9]+(\.[0-9]+)?m?$", "CPU: cores (0.5) or millicores (\"500m\").");
 quantity_serde!(
     Bytes,
     1,

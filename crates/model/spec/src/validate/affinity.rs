@@ -18,9 +18,9 @@ impl<'a> Check<'a> {
         for affinity in &rules.affinity {
             let Some(other) = self.find(&affinity.service.clone().into()).map(ServiceName::as_str) else { continue };
             let label = affinity.label.as_str();
-            let help = Some("take it out of one of the two".to_owned());
+            let help = Some("remove one of the two rules".to_owned());
             if self.declared.anti_affinity.contains(&(name, other, label)) {
-                let message = format!("{other:?} is in affinity too, by the same label {label:?}");
+                let message = format!("{other:?} is also in affinity, with the same label {label:?}");
                 self.report(format!("{path}.anti_affinity"), message).help = help;
             } else if self.declared.anti_affinity.contains(&(other, name, label)) {
                 let message = format!("{other:?} has {name:?} in its anti_affinity, by the same label {label:?}");
@@ -33,7 +33,7 @@ impl<'a> Check<'a> {
         for (other, traffic) in &rules.talks_to {
             if self.find_or_report(path, &other.clone().into()) == Some(name) {
                 self.report(path, format!("{:?} is the service itself", other.as_str())).help =
-                    Some("to have its replicas on one node, name it in affinity".into());
+                    Some("to co-locate its replicas, add it to its own affinity".into());
             }
             if traffic.get() == 0 || *traffic > Rules::MAX_TRAFFIC {
                 let other = other.as_str();
@@ -52,9 +52,9 @@ impl<'a> Check<'a> {
         for cycle in cycles(self.spec.services.keys(), |name| self.affinity_targets(name)) {
             let (Some(first), Some(second)) = (cycle.first(), cycle.get(1)) else { continue };
             let shown = format_cycle(cycle.iter().map(|name| name.as_str()));
-            let message = format!("keeping with {:?} goes in a circle: {shown}", second.as_str());
+            let message = format!("affinity to {:?} forms a cycle: {shown}", second.as_str());
             self.report(format!("services.{first}.affinity"), message).help =
-                Some("one of them must come first: remove its affinity to the others".into());
+                Some("one service must be placed first: remove its affinity to the others".into());
         }
     }
 

@@ -14,7 +14,7 @@ impl Check<'_> {
         let Some(Autoscale { min, max, target, scale_down_delay, day, .. }) = &service.autoscale else { return };
         let at = format!("{path}.replicas");
         if *min == 0 {
-            self.report(&at, "min is 0, and a service without replicas has no load to measure").help =
+            self.report(&at, "min is 0, but scaling to zero is not supported: there would be no load to measure").help =
                 Some("write min = 1".into());
         }
         if max < min || *max > Service::MAX_REPLICAS {
@@ -23,9 +23,9 @@ impl Check<'_> {
         if service.daemon || service.unit.is_singleton() || service.unit.is_pinned() {
             self.report(
                 &at,
-                "the replicas of a daemon, a singleton or a service with data cannot come and go with the load",
+                "daemons, singletons and stateful services cannot be autoscaled horizontally",
             )
-            .help = Some("give it a fixed number".into());
+            .help = Some("set a fixed replica count".into());
         }
         if !(Millis::new(1_000)..=Millis::new(3_600_000)).contains(scale_down_delay) {
             self.report(&at, format!("scale_down_delay is {scale_down_delay}, and must be from 1s to 1h"));
@@ -43,17 +43,17 @@ impl Check<'_> {
         self.bounds(&cpu, auto.cpu, unit.cpu);
         self.bounds(&memory, auto.memory, unit.memory);
         if let Some(bounds) = auto.memory.filter(|bounds| bounds.min < unit.memory) {
-            self.tiny_memory(&memory, bounds.min, "no program can run in that");
+            self.tiny_memory(&memory, bounds.min, "too little to run a process");
         }
         if unit.run.is_proxy() {
-            self.report(path, "a proxy has a fixed size");
+            self.report(path, "proxies cannot be autoscaled vertically");
         }
     }
 
     fn bounds<T: Ord + Copy + Default + Display>(&mut self, at: &str, bounds: Option<Bounds<T>>, start: T) {
         let Some(Bounds { min, max, .. }) = bounds else { return };
         if min == T::default() {
-            self.report(at, "min is 0, and must be more");
+            self.report(at, "min must be greater than 0");
         } else if max < min {
             self.report(at, format!("max is {max}, and must be at least min ({min})"));
         } else if !(min..=max).contains(&start) {
@@ -73,40 +73,40 @@ impl Check<'_> {
             self.report(at, "the target is empty").help = Some("write target = {\"cpu\": 0.7}".into());
         }
         if let Some(cpu) = cpu.filter(|cpu| f64::from(*cpu) > 1.0) {
-            self.report(at, format!("the target for cpu is {cpu}, but it is a share of the service's cpu")).help =
+            self.report(at, format!("the cpu target is {cpu}, but must be a fraction of the service's cpu")).help =
                 Some("write 0.7 for 70 %".into());
         }
         if cpu.is_some() && service.unit.cpu.millis() == 0 {
-            self.report(at, "the target for cpu is a share of the service's cpu, which is 0");
+            self.report(at, "the cpu target is a fraction of the service's cpu, which is 0");
         }
         if cpu.is_some() && service.unit.auto_cpu().is_some() {
-            self.report(at, "the target for cpu is a share of the service's cpu, which auto() changes as well").help =
+            self.report(at, "the cpu target is a fraction of the service's cpu, which auto() changes as well").help =
                 Some("give it a fixed cpu, or another target, such as \"requests\"".into());
         }
         if latency.is_some_and(|latency| latency.get() == 0) {
-            self.report(at, "no request is answered within 0ms");
+            self.report(at, "the latency target must be greater than 0ms");
         }
         let is_name = |name: &String| {
             (1..=MAX_NAME).contains(&name.len())
                 && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_:".contains(&byte))
         };
         if metrics.len() > MAX_METRICS || !metrics.keys().all(is_name) {
-            self.report(at, format!("a target has at most {MAX_METRICS} own metrics, each named without labels"));
+            self.report(at, format!("a target may have at most {MAX_METRICS} custom metrics, each named without labels"));
         }
         if service.metrics.is_none() && (requests.is_some() || latency.is_some() || !metrics.is_empty()) {
-            self.report(at, "only the target \"cpu\" is measured without the service's own metrics").help =
-                Some("declare where it serves them: metrics = http(\"/metrics\", port = \"http\")".into());
+            self.report(at, "targets other than \"cpu\" require a metrics endpoint").help =
+                Some("add metrics = http(\"/metrics\", port = \"http\")".into());
         }
         let Some(slo) = slo else { return };
         match service.objectives.get(slo) {
             None => {
                 let help = self.suggestion(slo.as_str(), service.objectives.keys().map(Name::as_str));
-                self.report(at, format!("the service has no objective {:?}", slo.as_str())).help = help;
+                self.report(at, format!("the service has no SLO {:?}", slo.as_str())).help = help;
             }
             Some(objective) if objective.latency.is_none() => {
                 self.report(
                     at,
-                    format!("the objective {slo} has no latency, and more replicas help only against slow answers"),
+                    format!("cannot scale on SLO {slo}: it has no latency threshold, and more replicas only help with slow responses"),
                 );
             }
             Some(_) => {}

@@ -9,23 +9,23 @@ impl Check<'_> {
         let at = format!("{path}.require.{label}");
         let Condition { any_of, none_of, exists, at_least, at_most } = condition;
         if any_of.as_ref().is_some_and(Vec::is_empty) {
-            let message = format!("{label:?} may have no value at all, so no node can match");
+            let message = format!("{label:?} has an empty list of values, so no node can match");
             self.report(format!("{path}.require"), message);
         } else if *condition == Condition::default() {
-            self.report(&at, "the condition asks for nothing").help = Some("leave it out, or say a value".into());
+            self.report(&at, "the condition is empty").help = Some("remove it, or specify a value".into());
         } else if *exists == Some(false) && (any_of.is_some() || at_least.is_some() || at_most.is_some()) {
             self.report(&at, "a label cannot be absent and have a value");
         } else if let (Some(least), Some(most)) = (at_least, at_most)
             && least > most
         {
-            let message = format!("no number is at least {least} and at most {most}");
+            let message = format!("the minimum {least} is greater than the maximum {most}");
             self.report(&at, message).help = Some(format!("did you mean from {most} to {least}?"));
         } else if let Some(values) = any_of
             && !self.admits_any(condition, values)
         {
             let except = if none_of.is_empty() { "" } else { " and not_in" };
-            let number = if at_least.is_some() || at_most.is_some() { " and the limits" } else { "" };
-            self.report(&at, format!("no value fulfils in{except}{number} at once, so no node can match"));
+            let number = if at_least.is_some() || at_most.is_some() { " and the bounds" } else { "" };
+            self.report(&at, format!("no value satisfies in{except}{number} at once, so no node can match"));
         }
     }
 

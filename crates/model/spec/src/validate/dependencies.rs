@@ -14,7 +14,7 @@ impl Check<'_> {
         for dependency in after {
             let name = dependency.name().as_str();
             if !seen.insert(dependency) {
-                self.report(&at, format!("{name:?} is there twice"));
+                self.report(&at, format!("duplicate dependency {name:?}"));
                 continue;
             }
             let kind = dependency.kind();
@@ -31,14 +31,14 @@ impl Check<'_> {
                         Dependency::Service(_) => format!("{name:?} is a job: write job({name:?})"),
                         Dependency::Job(_) => format!("{name:?} is a service: write {name:?}"),
                     };
-                    self.report(&at, format!("there is no {kind} {name:?}")).help = Some(help);
+                    self.report(&at, format!("{kind} {name:?} not found")).help = Some(help);
                 }
                 (Err(error), _) => {
                     let (message, help) = self.not_found(kind, &written, error);
                     self.report(&at, message).help = help;
                 }
                 (Ok(job), Dependency::Job(_)) if jobs.get(*job).is_some_and(|job| job.schedule.is_some()) => {
-                    let message = format!("the job {name:?} runs on a schedule, so it is never done");
+                    let message = format!("cannot depend on job {name:?}: scheduled jobs never complete");
                     self.report(&at, message).help = Some("wait for a job that has no schedule".into());
                 }
                 (Ok(_), _) => {}
@@ -70,9 +70,9 @@ impl Check<'_> {
             let field = if *is_job { "jobs" } else { "services" };
             let second = cycle.get(1).map_or(first, |(_, second)| second);
             let shown = format_cycle(cycle.iter().map(|(_, name)| name.as_str()));
-            let message = format!("waiting for {:?} goes in a circle: {shown}", second.as_str());
+            let message = format!("dependency on {:?} forms a cycle: {shown}", second.as_str());
             self.report(format!("{field}.{first}.after"), message).help =
-                Some("one of them must come first: let it wait for none of the others".into());
+                Some("remove one of the dependencies".into());
         }
     }
 }

@@ -65,7 +65,7 @@ impl<'a> Check<'a> {
             let message =
                 format!("${variable} would contain both {} and {}", content.description(), other.description());
             let problem = self.report(format!("{path}.uses"), message);
-            problem.help = Some(format!("give one of them another name, or {variable} a value of its own in env"));
+            problem.help = Some(format!("rename one of them, or set {variable} explicitly in env"));
             problem.other = Some(other.path());
         }
     }
@@ -84,8 +84,7 @@ impl<'a> Check<'a> {
             if let Some((port, Port::Dynamic)) = port {
                 let host = name.host_name(self.spec.cluster.as_str());
                 return Some(format!(
-                    "that port differs from replica to replica: ask DNS for SRV _{port}._tcp.{host}, \
-                     or give it a number"
+                    "that port is dynamic: look up the SRV record _{port}._tcp.{host}, or use a fixed port"
                 ));
             }
             if !is_used && (port.is_some() || host_variable(&written) == variable) {

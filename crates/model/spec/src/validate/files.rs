@@ -59,18 +59,18 @@ impl<'a> Check<'a> {
         };
         if file.len() > MAX_PATH_LEN || !relative.unwrap_or(file).split('/').all(allowed) {
             let help = "write it like \"app.toml\" or \"conf/app.toml\": letters, digits, '.', '_', '+', '-'";
-            self.report(at, format!("{file:?} is not the path of a file")).help = Some(help.into());
+            self.report(at, format!("invalid file path {file:?}")).help = Some(help.into());
             return;
         }
         match (&unit.run, relative) {
             (Run::Container { .. }, None) => {
-                let message = format!("{file:?} is not where in the container the file is to be");
-                self.report(at, message).help = Some(format!("write the whole path, like \"/etc/{file}\""));
+                let message = format!("container file path {file:?} must be absolute");
+                self.report(at, message).help = Some(format!("use a path like \"/etc/{file}\""));
             }
             (Run::Container { .. }, Some(_)) | (_, None) => {}
             (run, Some(_)) => {
                 let last = file.rsplit('/').next().unwrap_or(file);
-                let message = format!("{file:?} is a path of the node, which {}() does not give a replica", run.kind());
+                let message = format!("file path {file:?} must be relative: {}() cannot write to host paths", run.kind());
                 let variable = file_variable(last);
                 self.report(at, message).help =
                     Some(format!("write {last:?}; the program finds its path in ${variable}"));
@@ -120,11 +120,11 @@ impl<'a> Check<'a> {
         for variable in unit.secret_env.keys() {
             let at = format!("{path}.secret_env.{variable}");
             if !is_variable(variable) {
-                self.report(&at, format!("{variable:?} is not the name of a variable"));
+                self.report(&at, format!("invalid variable name {variable:?}"));
             } else if variable.starts_with("ICEFIELD_") || given.contains(variable) {
-                self.report(&at, format!("{variable} is given by Icefield itself"));
+                self.report(&at, format!("{variable} is reserved by Icefield"));
             } else if unit.env.contains_key(variable) {
-                self.report(&at, format!("{variable} is given twice")).help = Some("leave out one of the two".into());
+                self.report(&at, format!("{variable} is set twice")).help = Some("leave out one of the two".into());
             }
         }
     }

@@ -17,17 +17,17 @@ impl Check<'_> {
     /// Checks the routes and certificates of a service that is a gateway.
     pub(super) fn gateway(&mut self, path: &str, name: &ServiceName, service: &Service) {
         if matches!(service.unit.run, Run::Gateway {}) != service.gateway.is_some() {
-            self.report(format!("{path}.run"), "a gateway has routes, and no other service has");
+            self.report(format!("{path}.run"), "gateways must have routes, and other services must not");
         }
         let Some(gateway) = service.gateway.as_deref() else { return };
         let count = gateway.routes.len() + gateway.streams.len();
         if !(1..=Gateway::MAX_ROUTES).contains(&count) {
-            self.report(format!("{path}.routes"), format!("{count} routes; from 1 to {} may be", Gateway::MAX_ROUTES));
+            self.report(format!("{path}.routes"), format!("{count} routes; must be from 1 to {}", Gateway::MAX_ROUTES));
             return;
         }
         if !serde_json::to_vec(gateway).is_ok_and(|json| json.len() <= MAX_SIZE) {
             self.report(format!("{path}.routes"), "the routes are larger than 1 MiB").help =
-                Some("serve large pages by a service".into());
+                Some("serve large pages from a service".into());
             return;
         }
         if gateway.connections < 4 {
@@ -37,7 +37,7 @@ impl Check<'_> {
         for (at, route) in gateway.routes.iter().enumerate() {
             let at = format!("{path}.routes.{at}");
             if !patterns.insert(route.pattern()) {
-                self.report(&at, format!("there is a route for {} already", route.pattern()));
+                self.report(&at, format!("duplicate route for {}", route.pattern()));
             }
             self.route_pattern(&at, route);
             self.route_action(&at, route);
@@ -66,20 +66,20 @@ impl Check<'_> {
         };
         let host = route.host.strip_prefix("*.").unwrap_or(&route.host);
         if !route.host.is_empty() && (host.len() > 253 || !host.split('.').all(is_label)) {
-            self.report(at, format!("{:?} is not a host name", route.host)).help = Some(
+            self.report(at, format!("invalid host name {:?}", route.host)).help = Some(
                 "write it like \"shop.example.com\" or \"*.example.com\", without https:// and without a port".into(),
             );
             return;
         }
         let prefix = route.path.strip_suffix("/*");
         if !is_path_pattern(&route.path) {
-            self.report(at, format!("{:?} is not a path of a route", route.path)).help =
-                Some("write one path like \"/robots.txt\", or all below one like \"/api/*\"".into());
+            self.report(at, format!("invalid route path {:?}", route.path)).help =
+                Some("use an exact path like \"/robots.txt\", or a prefix like \"/api/*\"".into());
         } else if let Some(strip) = &route.strip {
             let rest =
                 if !strip.is_empty() && !strip.contains('*') { route.path.strip_prefix(strip.as_str()) } else { None };
             if !rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/')) {
-                self.report(at, format!("strip = {strip:?} is not the first parts of the path {}", route.path)).help =
+                self.report(at, format!("strip = {strip:?} is not a prefix of the path {}", route.path)).help =
                     prefix.filter(|prefix| !prefix.is_empty()).map(|prefix| format!("write strip = {prefix:?}"));
             }
         }
@@ -98,7 +98,7 @@ impl Check<'_> {
                     self.report(at, format!("{url:?} is not a URL like \"https://example.com\", or a path"));
                 }
                 if ![301, 302, 303, 307, 308].contains(status) {
-                    self.report(at, format!("{status} is not the status of a redirect: 301, 302, 303, 307 or 308"));
+                    self.report(at, format!("invalid redirect status {status}: must be 301, 302, 303, 307 or 308"));
                 }
             }
             RouteAction::Page(page) => self.page(at, page),
@@ -108,7 +108,7 @@ impl Check<'_> {
 
     fn page(&mut self, at: &str, page: &Page) {
         if !(page.status == 200 || (400..600).contains(&page.status)) {
-            self.report(at, format!("{} is not the status of a page: 200, or 400 to 599", page.status));
+            self.report(at, format!("invalid page status {}: must be 200, or 400 to 599", page.status));
         }
     }
 
@@ -117,10 +117,10 @@ impl Check<'_> {
         self.headers(at, "the gateway", &route.response_headers);
         let day = Millis::new(1)..=Millis::new(86_400_000);
         if route.timeout.is_some_and(|timeout| !day.contains(&timeout)) {
-            self.report(at, "a timeout is from 1ms to 24h");
+            self.report(at, "the timeout must be from 1ms to 24h");
         }
         if route.rate_limit.is_some_and(|limit| limit.requests == 0 || !day.contains(&limit.per)) {
-            self.report(at, "a rate limit allows at least one request, in at most a day");
+            self.report(at, "a rate limit must allow at least one request, over a period of at most a day");
         }
         if let Some(RouteAuth::Forward { to, path, headers }) = &route.auth {
             self.backends(at, std::slice::from_ref(to), false);
@@ -133,7 +133,7 @@ impl Check<'_> {
 
     fn backends(&mut self, at: &str, backends: &[Backend], is_udp: bool) {
         if backends.len() > MAX_BACKENDS || backends.iter().all(|backend| backend.weight == 0) {
-            self.report(at, format!("a route leads to at most {MAX_BACKENDS} services, and one has a weight above 0"));
+            self.report(at, format!("a route may have at most {MAX_BACKENDS} backends, and one must have a weight above 0"));
             return;
         }
         for backend in backends {
@@ -143,13 +143,13 @@ impl Check<'_> {
             let ports = &service.unit.ports;
             let (message, help) = match (backend.port_of(ports), &backend.port, ports.keys().next()) {
                 _ if service.gateway.is_some() => {
-                    (format!("{name} is a gateway, so requests could go in circles"), None)
+                    (format!("{name} is a gateway, so requests could loop"), None)
                 }
                 _ if is_udp && found.is_some_and(|found| self.spec.mesh_member(found).is_some()) => {
-                    (format!("{name} is in the mesh, which carries no UDP"), found.map(super::mesh::how_to_exclude))
+                    (format!("{name} is in the mesh, which does not support UDP"), found.map(super::mesh::how_to_exclude))
                 }
-                (Some(Port::Tcp(_)), ..) if is_udp => (format!("that port of {name} is not for UDP"), None),
-                (Some(Port::Udp(_)), ..) if !is_udp => (format!("that port of {name} is not for TCP"), None),
+                (Some(Port::Tcp(_)), ..) if is_udp => (format!("that port of {name} is not a UDP port"), None),
+                (Some(Port::Udp(_)), ..) if !is_udp => (format!("that port of {name} is not a TCP port"), None),
                 (Some(_), ..) => continue,
                 (None, _, None) => {
                     (format!("{name} has no port"), Some("give it ports = {\"http\": dynamic()}".to_owned()))
@@ -170,7 +170,7 @@ impl Check<'_> {
     fn gateway_tls(&mut self, at: &str, name: &ServiceName, gateway: &Gateway, tls: &GatewayTls) {
         let acme = match tls {
             GatewayTls::Secrets { secrets } if !(1..=Acme::MAX_HOSTS).contains(&secrets.len()) => {
-                self.report(at, format!("{} certificates; from 1 to {} may be", secrets.len(), Acme::MAX_HOSTS));
+                self.report(at, format!("{} certificates; must be from 1 to {}", secrets.len(), Acme::MAX_HOSTS));
                 return;
             }
             GatewayTls::Secrets { .. } | GatewayTls::SelfSigned {} => return,
@@ -178,7 +178,7 @@ impl Check<'_> {
         };
         // The leader calls the CA and runs the command, and a certificate speaks for the whole cluster.
         if name.namespace().is_some() || self.spec.services.get(name).is_some_and(|own| own.namespace.is_some()) {
-            self.report(at, "acme() is only for gateways outside of namespaces").help =
+            self.report(at, "acme() is not available to namespaced gateways").help =
                 Some("give it a certificate: tls = secret(\"certificate\")".into());
         } else if gateway.acme(name).is_none() {
             self.report(at, "the gateway's name is too long for the secret with its certificates");
@@ -199,7 +199,7 @@ impl Check<'_> {
                 self.report(at, "the command is empty");
             }
             (AcmeChallenge::Http | AcmeChallenge::TlsAlpn, Some(host)) => {
-                self.report(at, format!("a certificate for {host} can only be had by DNS")).help =
+                self.report(at, format!("a certificate for {host} requires the DNS-01 challenge")).help =
                     Some("write acme(…, challenge = command([\"PROGRAM\"]))".into());
             }
             _ => {}

@@ -19,11 +19,11 @@ impl Check<'_> {
             self.report(at, format!("the service has no port {:?}", port.as_str())).help = help;
         }
         if let Some(port) = unit.udp_ports().find(|port| health.probe.port() == Some(port)) {
-            self.report(at, format!("the port {:?} is for UDP, and the check needs TCP", port.as_str()));
+            self.report(at, format!("port {:?} is UDP, but the health check needs TCP", port.as_str()));
         }
         match &health.probe {
             Probe::Http { path, .. } if !path.starts_with('/') || path.contains(char::is_whitespace) => {
-                self.report(at, format!("{path:?} is not a path; it starts with \"/\" and holds no white space"));
+                self.report(at, format!("invalid path {path:?}: must start with \"/\" and contain no whitespace"));
             }
             Probe::Exec { command } => self.command(at, command, unit),
             _ => {}
@@ -34,7 +34,7 @@ impl Check<'_> {
                 let is_plain =
                     |text: &str| text.len() <= MAX_HEADER && text.bytes().all(|byte| byte.is_ascii_graphic());
                 if !is_plain(service) || !host.as_deref().is_none_or(is_plain) {
-                    self.report(at, "the service and the host of a gRPC check are plain names without white space");
+                    self.report(at, "the service and host of a gRPC check must be plain names without whitespace");
                 }
             }
             Probe::Tcp { .. } | Probe::Exec { .. } => {}
@@ -45,14 +45,14 @@ impl Check<'_> {
     fn http_check(&mut self, at: &str, http: &HttpCheck) {
         self.headers(at, "the check", &http.headers);
         if http.method == HttpMethod::Head && http.contains.is_some() {
-            let message = "the answer to HEAD has no body that could contain anything";
+            let message = "a HEAD response has no body to match against";
             self.report(at, message).help = Some("use GET, or leave out contains".into());
         }
         if http.follow
             && !http.status.is_empty()
             && http.status.iter().all(|range| (300..400).any(|status| range.contains(status)))
         {
-            self.report(at, "status asks for a redirect, but follow looks at the answer behind it").help =
+            self.report(at, "status expects a redirect, but follow_redirects checks the final response").help =
                 Some("leave out one of the two".into());
         }
     }
@@ -65,7 +65,7 @@ impl Check<'_> {
                 || !value.chars().all(|character| character == ' ' || character.is_ascii_graphic())
             {
                 let message =
-                    format!("the header {name} must be at most {MAX_HEADER} letters, digits, signs and spaces");
+                    format!("header {name} must be at most {MAX_HEADER} printable ASCII characters");
                 self.report(at, message);
             }
         }
@@ -77,7 +77,7 @@ impl Check<'_> {
     pub(super) fn header_name(&mut self, at: &str, sender: &str, name: &str) {
         let is_token = |byte: u8| byte.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&byte);
         if name.is_empty() || name.len() > MAX_HEADER || !name.bytes().all(is_token) {
-            self.report(at, format!("{name:?} is not the name of a header"));
+            self.report(at, format!("invalid header name {name:?}"));
         } else if OWN_HEADERS.iter().any(|own| name.eq_ignore_ascii_case(own)) {
             self.report(at, format!("{sender} sets the header {name} itself"));
         }
@@ -86,13 +86,13 @@ impl Check<'_> {
     /// Checks the threshold, the interval and the timeout of a health check.
     pub(super) fn probe_timing(&mut self, at: &str, health: &Health) {
         if health.threshold == 0 {
-            self.report(at, "threshold is 0: it would be unhealthy before it was asked");
+            self.report(at, "threshold must be at least 1");
         }
         if health.interval < Millis::new(10) {
-            self.report(at, format!("interval {} is too short; at least 10ms", health.interval));
+            self.report(at, format!("interval {} is too short: must be at least 10ms", health.interval));
         }
         if health.timeout == Millis::default() {
-            self.report(at, "timeout is 0: no answer could be in time");
+            self.report(at, "timeout must be greater than 0");
         }
     }
 }

@@ -7,7 +7,7 @@ impl<'a> Check<'a> {
         self.namespace = name.namespace();
         self.full_name(&path, name, job.namespace.as_ref().map(Name::as_str));
         if self.spec.services.contains_key(name) {
-            let message = format!("there is a service {:?} already", name.as_str());
+            let message = format!("a service named {:?} already exists", name.as_str());
             self.report(format!("{path}.name"), message).help = Some("give one of them another name".into());
         }
         if !Service::PRIORITIES.contains(&job.priority) {
@@ -38,11 +38,11 @@ impl<'a> Check<'a> {
     /// Reports fields that a job's unit cannot have.
     fn job_unit(&mut self, path: &str, unit: &Unit) {
         if unit.health.is_some() || unit.liveness.is_some() {
-            let message = "a job has no health check: it is well when it ends with exit code 0";
+            let message = "a job cannot have a health check: it succeeds when it exits with code 0";
             self.report(format!("{path}.health"), message);
         }
         if !unit.restart.is_default() {
-            let message = "a job has no restart policy: it is repeated only if it fails";
+            let message = "a job cannot have a restart policy: it is only retried on failure";
             self.report(format!("{path}.restart"), message).help = Some("use retries and backoff".into());
         }
     }
@@ -53,7 +53,7 @@ impl<'a> Check<'a> {
             self.report(format!("{path}.retries"), message);
         }
         if job.deadline == Millis::default() {
-            self.report(format!("{path}.deadline"), "deadline is 0: no run could ever be in time");
+            self.report(format!("{path}.deadline"), "deadline must be greater than 0");
         } else if job.deadline > Job::MAX_DEADLINE {
             let message = format!("deadline ({}) is longer than {}", job.deadline, Job::MAX_DEADLINE);
             self.report(format!("{path}.deadline"), message);

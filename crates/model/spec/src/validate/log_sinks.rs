@@ -22,7 +22,7 @@ impl<'a> Check<'a> {
             if own.get(LogSink::MOST) == Some(&name) {
                 let message = format!("{} log sinks; at most {} may be", own.len(), LogSink::MOST);
                 self.report(format!("log_sinks.{name}.name"), message).help =
-                    Some("let one sink get the output of several services".into());
+                    Some("share one sink between several services".into());
             }
         }
     }
@@ -59,7 +59,7 @@ impl<'a> Check<'a> {
         let namespaces = &self.spec.namespaces;
         if let Some(namespace) = namespace.filter(|name| !namespaces.contains_key(*name)) {
             let help = self.suggestion(namespace.as_str(), namespaces.keys().map(Name::as_str));
-            self.report(at, format!("there is no namespace {:?}", namespace.as_str())).help = help;
+            self.report(at, format!("namespace {:?} not found", namespace.as_str())).help = help;
         }
     }
 
@@ -85,7 +85,7 @@ impl<'a> Check<'a> {
         if let Some(own) = &sink.namespace
             && found != Some(own.as_str())
         {
-            let message = format!("{pattern} is not of the namespace {own}, to which the log sink belongs");
+            let message = format!("{pattern} is outside the log sink's namespace {own}");
             self.report(at, message).help = Some("leave out one of the two".into());
         }
     }
@@ -98,7 +98,7 @@ impl<'a> Check<'a> {
             url.len() <= MAX_URL && url.bytes().all(|byte| byte.is_ascii_graphic() && !b"?#".contains(&byte));
         if host.is_some_and(|host| host.contains('@')) {
             // The message does not repeat the URL, because that may contain a password.
-            self.report(at, "the URL contains a user, which everybody could read").help =
+            self.report(at, "the URL contains credentials, which every viewer could read").help =
                 Some("send it as a secret: headers = {\"Authorization\": secret(\"…\")}".into());
         } else if !is_plain || !host.is_some_and(|host| is_address(host, false)) {
             self.report(at, format!("{url:?} is not a URL like \"https://logs.example:3100\""));
@@ -107,7 +107,7 @@ impl<'a> Check<'a> {
         for name in secret_headers.keys() {
             self.header_name(at, "the log sink", name);
             if headers.contains_key(name) {
-                self.report(at, format!("the header {name} is there twice"));
+                self.report(at, format!("duplicate header {name}"));
             }
         }
     }
@@ -116,7 +116,7 @@ impl<'a> Check<'a> {
         let is_name = !label.starts_with(|first: char| first.is_ascii_digit())
             && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
         if label.is_empty() || label.len() > MAX_LABEL || !is_name {
-            self.report(at, format!("{label:?} is not the name of a label in Loki: letters, digits and '_'"));
+            self.report(at, format!("invalid Loki label name {label:?}: use letters, digits and '_'"));
         } else if LogSink::OWN_LABELS.contains(&label) {
             self.report(at, format!("Icefield sets the label {label} itself"));
         }
@@ -130,7 +130,7 @@ impl<'a> Check<'a> {
             self.report(at, "the command is empty");
         }
         if sink.namespace.is_some() {
-            let message = "a command runs on the nodes, outside the limits of a namespace";
+            let message = "a namespaced log sink cannot be a command: it would run on the nodes, outside the namespace's limits";
             self.report(at, message).help = Some("send the output to a server, or leave out namespace".into());
         }
     }
@@ -180,7 +180,7 @@ mod tests {
         {
             assert_eq!(loki(url), [format!("{url:?} is not a URL like \"https://logs.example:3100\"")]);
         }
-        assert_eq!(loki("https://me:hunter2@a"), ["the URL contains a user, which everybody could read"]);
+        assert_eq!(loki("https://me:hunter2@a"), ["the URL contains credentials, which every viewer could read"]);
         let syslog =
             |address: &str| problems(json!({"to": {"kind": "syslog", "address": address, "protocol": "tcp"}})).len();
         assert_eq!(["10.0.0.9:514", "[::1]:514", "logs.example:6514"].map(syslog), [0; 3]);

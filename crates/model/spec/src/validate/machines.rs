@@ -27,7 +27,7 @@ impl Check<'_> {
     fn node_name_conflicts(&mut self) {
         for (pool_name, pool) in &self.spec.pools {
             if Name::new(&format!("{pool_name}-{}", pool.count)).is_err() {
-                self.report(format!("pools.{pool_name}"), "the name leaves no room for its nodes' numbers");
+                self.report(format!("pools.{pool_name}"), "the pool name is too long to append node numbers");
             }
         }
         for node in self.spec.nodes.keys() {
@@ -36,7 +36,7 @@ impl Check<'_> {
             if let Some(pool) = self.spec.pools.get(pool_name)
                 && number.parse::<u32>().is_ok_and(|n| n >= 1 && n <= pool.count && n.to_string() == number)
             {
-                let message = format!("the name is also that of node {number} of pool {pool_name:?}");
+                let message = format!("the name conflicts with node {number} of pool {pool_name:?}");
                 self.report(format!("nodes.{node}"), message);
             }
         }
@@ -47,30 +47,30 @@ impl Check<'_> {
             && !self.spec.bases.contains_key(base)
         {
             let help = self.suggestion(base.as_str(), self.spec.bases.keys().map(Name::as_str));
-            self.report(format!("{path}.base"), format!("there is no base {:?}", base.as_str())).help = help;
+            self.report(format!("{path}.base"), format!("base {:?} not found", base.as_str())).help = help;
         }
         if machine.cpu == Cpu::default() {
-            self.report(format!("{path}.cpu"), "a node needs some CPU to give");
+            self.report(format!("{path}.cpu"), "a node's cpu must be greater than 0");
         }
         if machine.memory == Bytes::default() {
-            self.report(format!("{path}.memory"), "a node needs some memory to give");
+            self.report(format!("{path}.memory"), "a node's memory must be greater than 0");
         }
-        self.tiny_memory(&format!("{path}.memory"), machine.memory, "no replica fits in that");
+        self.tiny_memory(&format!("{path}.memory"), machine.memory, "too little for any replica");
         self.amounts(&format!("{path}.resources"), &machine.resources);
         self.reserve(path, machine);
         for taint in &machine.taints {
             if !is_label(taint) {
-                self.report(format!("{path}.taints"), format!("{taint:?} is not a taint")).help =
+                self.report(format!("{path}.taints"), format!("invalid taint {taint:?}")).help =
                     Some(format!("a taint is {LABEL_HELP}"));
             }
         }
         for (label, value) in &machine.labels {
             if IMPLIED_LABELS.contains(&label.as_str()) {
-                self.report(format!("{path}.labels"), format!("every node has the label {label:?} by itself"));
+                self.report(format!("{path}.labels"), format!("label {label:?} is set automatically on every node"));
             } else if label == crate::CLOCK_LABEL {
                 self.report(format!("{path}.labels"), format!("the label {label:?} is measured, not declared"));
             } else if !is_label(label) || !is_label(value) {
-                let message = format!("{label:?} = {value:?} is not a label");
+                let message = format!("invalid label {label:?} = {value:?}");
                 self.report(format!("{path}.labels"), message).help = Some(format!("key and value are {LABEL_HELP}"));
             }
         }
@@ -78,7 +78,7 @@ impl Check<'_> {
         let well_formed = system.split('-').count() >= 2
             && system.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_');
         if !well_formed {
-            self.report(format!("{path}.system"), format!("{system:?} is not a Nix system, as \"x86_64-linux\" is"));
+            self.report(format!("{path}.system"), format!("invalid Nix system {system:?}: expected one like \"x86_64-linux\""));
         }
     }
 
@@ -86,25 +86,25 @@ impl Check<'_> {
     fn reserve(&mut self, path: &str, machine: &Machine) {
         let reserve = &machine.reserve;
         if reserve.cpu > machine.cpu {
-            let message = format!("{} of CPU is to be kept free, but the node has only {}", reserve.cpu, machine.cpu);
+            let message = format!("cannot reserve {} of CPU: the node has only {}", reserve.cpu, machine.cpu);
             self.report(format!("{path}.reserve.cpu"), message);
         }
         if reserve.memory > machine.memory {
             let kept = reserve.memory;
             let all = machine.memory;
-            let message = format!("{kept} of memory is to be kept free, but the node has only {all}");
+            let message = format!("cannot reserve {kept} of memory: the node has only {all}");
             self.report(format!("{path}.reserve.memory"), message);
         }
         for (resource, kept) in &reserve.resources {
             let Some(all) = machine.resources.get(resource) else {
                 let help = self.suggestion(resource, machine.resources.keys().map(String::as_str));
-                let message = format!("the node has no resource {resource:?} of which to keep any free");
+                let message = format!("cannot reserve {resource:?}: the node has no such resource");
                 self.report(format!("{path}.reserve"), message).help = help;
                 continue;
             };
             let at = format!("{path}.reserve.{resource}");
             if self.is_same_kind(&at, *kept, *all) && kept.get() > all.get() {
-                self.report(at, format!("{kept} is to be kept free, but the node has only {all}"));
+                self.report(at, format!("cannot reserve {kept}: the node has only {all}"));
             }
         }
     }

@@ -17,14 +17,14 @@ impl Check<'_> {
         for namespace in mesh.namespaces.iter().filter(|namespace| !spec.namespaces.contains_key(*namespace)) {
             let declared = spec.namespaces.iter().filter(|(_, quota)| quota.team.is_none());
             if let Some(help) = self.near_miss(namespace.as_str(), declared.map(|(name, _)| name.as_str())) {
-                self.report("services.mesh.namespaces", format!("there is no namespace {namespace}")).help = Some(help);
+                self.report("services.mesh.namespaces", format!("unknown namespace {namespace}")).help = Some(help);
             }
         }
         for name in mesh.exclude.iter().filter(|name| name.namespace().is_none() && !spec.services.contains_key(*name))
         {
             let help = self.near_miss(name.as_str(), spec.services.keys().map(ServiceName::as_str));
-            self.report("services.mesh.exclude", format!("there is no service {name}")).help =
-                help.or_else(|| Some("write the service of a namespace like \"shop/web\"".into()));
+            self.report("services.mesh.exclude", format!("unknown service {name}")).help =
+                help.or_else(|| Some("qualify namespaced services, like \"shop/web\"".into()));
         }
     }
 
@@ -36,7 +36,7 @@ impl Check<'_> {
         }
         if spec.mesh_member(name).is_some() {
             for (port, _) in service.unit.ports.iter().filter(|(_, port)| matches!(port, Port::Udp(_))) {
-                self.report(format!("{path}.ports.{port}"), "the mesh carries no UDP").help =
+                self.report(format!("{path}.ports.{port}"), "the mesh does not support UDP").help =
                     Some(how_to_exclude(name));
             }
         } else if !service.allow.is_empty() && spec.node_count() > 0 && !spec.declared_by.contains_key(name) {
@@ -47,7 +47,7 @@ impl Check<'_> {
                 Some(_) if service.unit.ports.is_empty() => "give it a port, or remove the rule",
                 Some(_) => "see namespaces and exclude of mesh(), or remove the rule",
             };
-            self.report(format!("{path}.allow.0"), format!("{name} is in no mesh, so anybody can call it")).help =
+            self.report(format!("{path}.allow.0"), format!("{name} is not in the mesh, so its rules cannot be enforced")).help =
                 Some(help.into());
         }
         if service.allow.len() > Mesh::MAX_RULES
@@ -73,7 +73,7 @@ impl Check<'_> {
             service.unit.ports.keys().filter(|port| rule.port.as_ref().is_none_or(|named| named == *port)).peekable();
         if rule.is_for_http() && ports.peek().is_some() && !ports.any(Mesh::is_http) {
             self.report(at, "methods and paths are only for ports that speak HTTP").help =
-                Some("call such a port http, grpc, http-… or grpc-…".into());
+                Some("name the port http, grpc, http-… or grpc-…".into());
         }
         if let Some(port) = rule.port.as_ref().filter(|port| !service.unit.ports.contains_key(*port)) {
             self.report(at, format!("{name} has no port {:?}", port.as_str())).help =
@@ -85,8 +85,8 @@ impl Check<'_> {
             self.report(at, format!("{method:?} is not a method like \"GET\""));
         }
         if let Some(path) = rule.paths.iter().find(|path| !is_path_pattern(path)) {
-            self.report(at, format!("{path:?} is not a path of a rule")).help =
-                Some("write one path like \"/health\", or all below one like \"/v1/*\"".into());
+            self.report(at, format!("invalid rule path {path:?}")).help =
+                Some("use an exact path like \"/health\", or a prefix like \"/v1/*\"".into());
         }
     }
 
@@ -106,7 +106,7 @@ impl Check<'_> {
         }
         let known = || spec.services.keys().chain(spec.jobs.keys());
         let help = match known().find(|known| caller.namespace().is_none() && known.name() == caller.name()) {
-            Some(other) => Some(format!("name one of another namespace in full: \"{other}\"")),
+            Some(other) => Some(format!("qualify names from other namespaces: \"{other}\"")),
             None => {
                 let near = known().filter(|known| {
                     is_own(known) && (caller.namespace().is_none() || known.namespace() == caller.namespace())
@@ -116,7 +116,7 @@ impl Check<'_> {
         };
         let has_teams = spec.declared_by.keys().any(|name| !is_own(name) && name.namespace() == caller.namespace());
         if caller.namespace().is_none() || help.is_some() && !has_teams {
-            self.report(at, format!("there is no service or job {caller}")).help = help;
+            self.report(at, format!("unknown service or job {caller}")).help = help;
         }
     }
 
@@ -144,5 +144,5 @@ impl Check<'_> {
 }
 
 pub(super) fn how_to_exclude(service: &ServiceName) -> String {
-    format!("leave it out: mesh(exclude = [\"{service}\"])")
+    format!("exclude it: mesh(exclude = [\"{service}\"])")
 }

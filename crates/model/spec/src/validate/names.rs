@@ -7,11 +7,11 @@ impl<'a> Check<'a> {
     /// Reports a service or job whose name does not fit its namespace.
     pub(super) fn full_name(&mut self, path: &str, name: &'a ServiceName, namespace: Option<&str>) {
         if name.namespace() != namespace {
-            let message = format!("{name} says another namespace than the field \"namespace\"");
+            let message = format!("the namespace in {name} does not match the \"namespace\" field");
             self.report(format!("{path}.namespace"), message);
         } else if namespace.is_some() && name.name().bytes().all(|byte| byte.is_ascii_digit()) {
-            let message = format!("{name} would also be the name of a replica");
-            self.report(format!("{path}.name"), message).help = Some("give it a name with a letter".into());
+            let message = format!("{name} could be confused with a replica ID");
+            self.report(format!("{path}.name"), message).help = Some("include a letter in the name".into());
         }
     }
 
@@ -41,14 +41,14 @@ impl<'a> Check<'a> {
                 let known =
                     if kind == "job" { spec.jobs.keys().collect() } else { spec.services.keys().collect::<Vec<_>>() };
                 let help = match known.iter().find(|name| name.name() == written) {
-                    Some(other) => Some(format!("name one of another namespace in full: \"{other}\"")),
+                    Some(other) => Some(format!("qualify names from other namespaces: \"{other}\"")),
                     None => self.suggestion(written, known.iter().map(|name| name.as_str())),
                 };
-                (format!("there is no {kind} {written:?}"), help)
+                (format!("{kind} {written:?} not found"), help)
             }
             NotFound::Ambiguous(names) => {
-                let help = names.first().map(|first| format!("say which, like {:?}", first.as_str()));
-                (format!("{written:?} can be any of several namespaces: {}", error.candidates()), help)
+                let help = names.first().map(|first| format!("add the namespace, like {:?}", first.as_str()));
+                (format!("{written:?} is ambiguous; it exists in several namespaces: {}", error.candidates()), help)
             }
         }
     }

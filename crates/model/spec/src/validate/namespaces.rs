@@ -22,19 +22,19 @@ impl Check<'_> {
             let help = self
                 .suggestion(namespace.as_str(), known)
                 .unwrap_or_else(|| format!("declare it: namespace({:?})", namespace.as_str()));
-            self.report(at, format!("there is no namespace {:?}", namespace.as_str())).help = Some(help);
+            self.report(at, format!("namespace {:?} not found", namespace.as_str())).help = Some(help);
             return;
         };
         if service.replicas == 0 && !service.daemon {
             return;
         }
         for (all, needed) in insufficient_quota(quota, service) {
-            let message = format!("{:?} may have {all} in all, but one replica needs {needed}", namespace.as_str());
+            let message = format!("namespace {:?} has a quota of {all}, but one replica needs {needed}", namespace.as_str());
             self.report(&at, message).help =
-                Some("raise the namespace's limit, or lower what the service needs".into());
+                Some("raise the namespace's quota, or lower the service's request".into());
         }
         if quota.replicas == Some(0) {
-            self.report(&at, format!("{:?} may have no replicas at all", namespace.as_str()));
+            self.report(&at, format!("namespace {:?} has a quota of 0 replicas", namespace.as_str()));
         }
     }
 }

@@ -47,8 +47,8 @@ impl Check<'_> {
             NixSource::File(file) => {
                 let leads_out = file.file.starts_with('/') || file.file.split('/').any(|part| part == "..");
                 if file.file.is_empty() || file.file.contains('\0') || leads_out {
-                    let problem = self.report(at, format!("{:?} is no file beside the declaration", file.file));
-                    problem.help = Some("name a file in the directory of the declaration, or below it".into());
+                    let problem = self.report(at, format!("{:?} is not a file in the project directory", file.file));
+                    problem.help = Some("use a relative path inside the project directory".into());
                 }
                 &file.attribute
             }

@@ -12,7 +12,7 @@ impl Check<'_> {
                 self.project_path(at, path);
                 if exclude.len() > PATTERNS || exclude.iter().any(|pattern| pattern.len() > PATTERN_LEN) {
                     let message =
-                        format!("it leaves out more than {PATTERNS} patterns, or one of more than {PATTERN_LEN} bytes");
+                        format!("exclude is limited to {PATTERNS} patterns of {PATTERN_LEN} bytes each");
                     self.report(at, message);
                 }
             }
@@ -20,7 +20,7 @@ impl Check<'_> {
             Package::Download { url, sha256 } => {
                 let is_web = url.starts_with("https://") || url.starts_with("http://");
                 if !is_web || url.chars().any(|c| c.is_whitespace() || c.is_control()) {
-                    self.report(at, format!("{url:?} is not an address")).help =
+                    self.report(at, format!("invalid URL {url:?}")).help =
                         Some("write one that begins with https://".into());
                 }
                 if let Some(hash) = sha256.as_ref().filter(|hash| !is_sha256(hash)) {
@@ -30,7 +30,7 @@ impl Check<'_> {
             }
             Package::Stored { path } => {
                 if !path.is_package() {
-                    self.report(at, format!("{path} is not the path of a package")).help =
+                    self.report(at, format!("invalid package path {path}")).help =
                         Some("name a directory; `icefield apply` stores its files".into());
                 }
             }
@@ -41,8 +41,8 @@ impl Check<'_> {
     pub(super) fn project_path(&mut self, at: &str, path: &str) {
         let leads_out = path.starts_with('/') || path.split('/').any(|part| part == "..");
         if path.is_empty() || path.contains('\0') || leads_out {
-            let problem = self.report(at, format!("{path:?} is not beside the declaration"));
-            problem.help = Some("name something in the directory of the declaration, or below it".into());
+            let problem = self.report(at, format!("{path:?} is outside the project directory"));
+            problem.help = Some("use a relative path inside the project directory".into());
         }
     }
 }

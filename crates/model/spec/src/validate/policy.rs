@@ -7,7 +7,7 @@ impl Check<'_> {
     pub(super) fn policy(&mut self, policy: &Policy) {
         let interval = crate::RebalanceRule::INTERVAL;
         if policy.rebalance.is_some_and(|rule| !interval.contains(&rule.interval)) {
-            let message = format!("the time between two plans must be from {} to {}", interval.start(), interval.end());
+            let message = format!("the rebalance interval must be from {} to {}", interval.start(), interval.end());
             self.report("policy.rebalance", message);
         }
         for resource in &policy.transient {
@@ -26,7 +26,7 @@ impl Check<'_> {
         for soft in &policy.soft_reserve {
             self.resource("policy.soft_reserve", &soft.resource);
             if !seen.insert(&soft.resource) {
-                self.report("policy.soft_reserve", format!("{:?} is there twice", soft.resource));
+                self.report("policy.soft_reserve", format!("{:?} is listed twice", soft.resource));
             }
             self.policy_weight(&format!("policy.soft_reserve.{}", soft.resource), soft.weight);
         }
@@ -44,7 +44,7 @@ impl Check<'_> {
             other => self.declared.resources.get(other).copied(),
         };
         if balance.amount.get() == 0 {
-            self.report(path, "amount is 0, so nothing would have to be free");
+            self.report(path, "amount must be greater than 0");
         } else if balance.amount.get() > Amount::MAX {
             self.report(path, format!("amount {} is too large", balance.amount));
         } else if kind.is_some_and(|kind| !kind.is_same_kind(balance.amount)) {
@@ -54,7 +54,7 @@ impl Check<'_> {
                 Amount::Count(_) => ("bytes", "give bytes, like \"2GiB\""),
                 Amount::Bytes(_) => ("a plain number", "give a plain number"),
             };
-            self.report(path, format!("amount {amount} is no amount of {with}, which is {is}")).help =
+            self.report(path, format!("amount {amount} has the wrong unit for {with}, which is {is}")).help =
                 Some(help.into());
         }
         self.policy_weight(path, balance.weight);

@@ -16,23 +16,23 @@ impl Check<'_> {
         let at = format!("{path}.process");
         match &unit.run {
             Run::Nixos(_) => {
-                let help = "write it into a module: systemd.services.NAME.serviceConfig";
-                self.report(&at, "the units of NixOS modules say this themselves").help = Some(help.into());
+                let help = "set it in a module: systemd.services.NAME.serviceConfig";
+                self.report(&at, "this setting does not apply to NixOS containers").help = Some(help.into());
                 return;
             }
             Run::Microvm { .. } => {
-                self.report(&at, "the guest of a virtual machine says this itself").help =
-                    Some("write it into its modules".into());
+                self.report(&at, "this setting does not apply to microVMs").help =
+                    Some("set it in the guest's modules".into());
                 return;
             }
             Run::Container { .. } if process.group.is_some() => {
-                self.report(format!("{at}.group"), "a container keeps the main group that its image gives it").help =
-                    Some("write it among groups".into());
+                self.report(format!("{at}.group"), "a container's primary group comes from its image").help =
+                    Some("add it to groups instead".into());
             }
             _ => {}
         }
         if process.nice > ProcessSettings::MAX_NICE {
-            self.report(format!("{at}.nice"), format!("{} is more than {}", process.nice, ProcessSettings::MAX_NICE));
+            self.report(format!("{at}.nice"), format!("{} exceeds the maximum of {}", process.nice, ProcessSettings::MAX_NICE));
         }
         if let Some(Limit::AtMost(files)) = process.limits.get(&LimitedResource::Nofile)
             && *files < MIN_OPEN_FILES
@@ -47,7 +47,7 @@ impl Check<'_> {
 
     fn workdir(&mut self, at: &str, workdir: &str, unit: &Unit) {
         if workdir.is_empty() || workdir.contains(char::is_control) {
-            self.report(at, format!("{workdir:?} is not a directory"));
+            self.report(at, format!("invalid working directory {workdir:?}"));
             return;
         }
         let mut known: BTreeSet<String> = unit.given_variables().into_iter().collect();

@@ -31,13 +31,13 @@ impl Check<'_> {
     pub(super) fn amounts(&mut self, path: &str, amounts: &BTreeMap<String, Amount>) {
         for (resource, amount) in amounts {
             if COMMON.contains(&resource.as_str()) {
-                let message = format!("{resource:?} does not belong among the other resources");
-                self.report(path, message).help = Some(format!("give it by itself: {resource} = …"));
+                let message = format!("{resource:?} is not an extended resource");
+                self.report(path, message).help = Some(format!("set it directly: {resource} = …"));
             } else if resource == PORTS {
-                let message = format!("{resource:?} is no resource of which there is an amount");
+                let message = format!("{resource:?} is not a countable resource");
                 self.report(path, message).help = Some("ports are declared by name: ports = …".into());
             } else if !is_label(resource) {
-                self.report(path, format!("{resource:?} is not the name of a resource")).help =
+                self.report(path, format!("invalid resource name {resource:?}")).help =
                     Some(format!("a name is {LABEL_HELP}"));
             } else if amount.get() > Amount::MAX {
                 let message =
@@ -54,7 +54,7 @@ impl Check<'_> {
         self.amounts(path, amounts);
         for resource in amounts.keys().filter(|resource| is_resource(resource)) {
             if self.declared.any && !self.declared.resources.contains_key(resource.as_str()) {
-                let help = self.unknown_help(resource, "other resources", self.declared.resources.keys().copied());
+                let help = self.unknown_help(resource, "extended resources", self.declared.resources.keys().copied());
                 self.report(path, format!("no node has the resource {resource:?}")).help = help;
             }
         }

@@ -25,7 +25,7 @@ impl Check<'_> {
         }
         self.spreads(path, service);
         if service.rules.gang && service.daemon {
-            self.report(format!("{path}.gang"), "a daemon runs on every node that fits, so it cannot be a gang");
+            self.report(format!("{path}.gang"), "a daemon runs on every eligible node, so it cannot be a gang");
         }
         for taint in tolerate {
             if self.declared.any && !self.declared.taints.contains(taint.as_str()) {
@@ -57,21 +57,21 @@ impl Check<'_> {
             let this = format!("{at}.{number}");
             self.label(path, "spread", &rule.label);
             if !seen.insert(&rule.label) {
-                self.report(&at, format!("{:?} is spread over twice", rule.label));
+                self.report(&at, format!("duplicate spread over {:?}", rule.label));
             }
             if rule.max == Some(0) {
-                self.report(&at, format!("at most 0 replicas for each {:?} leaves none at all", rule.label));
+                self.report(&at, format!("the spread over {:?} has max = 0, so no replica could be placed", rule.label));
             }
             if rule.max_skew == Some(0) {
                 self.report(&this, "max_skew is 0, so not even a first replica could be placed");
             }
             if rule.min_domains == Some(0) {
-                self.report(&this, "min_domains is 0, which asks for nothing");
+                self.report(&this, "min_domains must be at least 1");
             }
             let replicas = service.replicas;
             if !service.daemon && replicas > 0 && rule.min_domains.is_some_and(|least| least > replicas) {
                 let least = rule.min_domains.unwrap_or_default();
-                let message = format!("min_domains is {least}, but {replicas} replicas cannot be in so many");
+                let message = format!("min_domains is {least}, but there are only {replicas} replicas");
                 self.report(&this, message).help = Some(format!("at least {least} replicas are needed for that"));
             }
             if let Some(weight) = rule.weight.filter(|weight| *weight > Spread::MAX_WEIGHT) {

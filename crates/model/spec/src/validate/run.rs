@@ -27,7 +27,7 @@ impl Check<'_> {
             return;
         };
         if program.is_empty() {
-            self.report(at, "the program's name is empty");
+            self.report(at, "the executable name is empty");
         }
         let mut known: BTreeSet<String> = unit.given_variables().into_iter().collect();
         known.extend(self.discovery_variables(unit));
@@ -44,7 +44,7 @@ impl Check<'_> {
                 continue;
             }
             if argument.contains('\0') {
-                self.report(at, "an argument holds a NUL character, which no program can be given");
+                self.report(at, "arguments must not contain NUL characters");
             }
             self.text(at, argument, &known, unit);
         }
@@ -54,7 +54,7 @@ impl Check<'_> {
     pub(super) fn text(&mut self, at: &str, text: &str, known: &BTreeSet<String>, unit: &Unit) {
         if text.len() > MAX_TEXT_LEN {
             self.report(at, InvalidReference::TooLong.to_string()).help =
-                Some("give the program a file instead".into());
+                Some("pass the data in a file instead".into());
             return;
         }
         match references(text) {
@@ -80,7 +80,7 @@ impl Check<'_> {
         }
         Some(match nearest(name, known.iter().map(String::as_str)) {
             Some(near) => format!("did you mean ${near}?"),
-            None => format!("write \"$${name}\" to pass on \"${name}\" itself, for example to a shell"),
+            None => format!("write \"$${name}\" for a literal \"${name}\", for example for a shell"),
         })
     }
 }

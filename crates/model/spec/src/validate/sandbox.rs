@@ -35,14 +35,14 @@ impl Check<'_> {
         self.container_user(&at, unit, container);
         self.published(&at, unit, &container.publish);
         if container.host_network && !container.publish.is_empty() {
-            self.report(&at, "a container in the network of its node has no ports to publish").help =
+            self.report(&at, "a container with host networking cannot publish ports").help =
                 Some("leave out publish, and have the program listen on $PORT_NAME; or leave out network".into());
         }
         self.container_mounts(&at, unit, container);
         match &container.vm {
             Some(vm) => self.container_in_vm(path, unit, container, vm),
             None if min_memory(unit) < CONTAINER_MEMORY => {
-                self.report(format!("{path}.memory"), format!("no container starts in less than {CONTAINER_MEMORY}"));
+                self.report(format!("{path}.memory"), format!("a container needs at least {CONTAINER_MEMORY}"));
             }
             None => {}
         }
@@ -60,14 +60,14 @@ impl Check<'_> {
                 self.project_path(at, &dockerfile.context);
                 dockerfile.file.iter().for_each(|file| self.project_path(at, file));
                 if let Some(name) = dockerfile.args.keys().find(|name| !is_variable(name)) {
-                    self.report(at, format!("{name:?} is not the name of an argument of a build"));
+                    self.report(at, format!("invalid build argument name {name:?}"));
                 }
             }
             Image::Nix { nix } => self.nix_source(at, nix),
         }
         if container.credentials.is_some() && !matches!(container.image, Image::Registry(_)) {
-            self.report(at, "credentials are for an image from a registry").help =
-                Some("leave them out; a build uses the logins of `podman login`".into());
+            self.report(at, "credentials only apply to registry images").help =
+                Some("remove them; builds use the credentials from `podman login`".into());
         }
         container.stored.iter().for_each(|stored| self.stored_image(at, stored));
     }
@@ -80,7 +80,7 @@ impl Check<'_> {
             || stored.systems.len() > 16
             || !stored.systems.values().all(is_whole)
         {
-            self.report(at, "this is not an image as `icefield build` stores it");
+            self.report(at, "invalid stored image: expected the output of `icefield build`");
         }
     }
 
@@ -90,12 +90,12 @@ impl Check<'_> {
             (1..=64).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"._-".contains(&b))
         };
         if !user.splitn(2, ':').all(is_name) {
-            self.report(at, format!("{user:?} is not a user")).help =
+            self.report(at, format!("invalid container user {user:?}")).help =
                 Some("write it like \"nginx\", \"1000\" or \"1000:1000\"".into());
         }
         if let Some(own) = unit.user.as_ref().filter(|own| !own.is_root()) {
-            self.report(at, format!("it cannot be both {user} of the image and {own} of the node")).help =
-                Some("leave out the service's user; then the container's users are none of the node's".into());
+            self.report(at, format!("cannot run as both container user {user} and host user {own}")).help =
+                Some("remove the service's user, so that container users are separate from host users".into());
         }
     }
 
@@ -109,7 +109,7 @@ impl Check<'_> {
         for target in mounts.keys().chain(tmpfs).chain(devices) {
             self.absolute_path(at, target);
             if !taken.insert(target) || unit.files.contains_key(target) {
-                self.report(at, format!("{target} is given twice"));
+                self.report(at, format!("duplicate mount point {target}"));
             }
         }
         let mut reaches_node = !devices.is_empty();
@@ -129,10 +129,10 @@ impl Check<'_> {
             }
         }
         if reaches_node && container.vm.is_some() {
-            self.report(at, "a virtual machine can have no files or devices of its node");
+            self.report(at, "a VM cannot mount host paths or devices");
         } else if reaches_node && !unit.user.as_ref().is_some_and(SystemUser::is_root) {
-            self.report(at, "files and devices of the node give a container power over the node").help =
-                Some("say so with user = \"root\" of the service, which the node's operator must allow".into());
+            self.report(at, "mounting host paths or devices gives a container privileged access to the node").help =
+                Some("opt in with user = \"root\" on the service, which the node's operator must allow".into());
         }
     }
 
@@ -144,15 +144,15 @@ impl Check<'_> {
         let is_root = path == "/";
         if path.len() > 1_000 || !(is_root || path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_plain)))
         {
-            self.report(at, format!("{path:?} is not a whole path")).help =
-                Some("write it like \"/var/lib/data\", without ':', ',', '..' and a '/' at its end".into());
+            self.report(at, format!("{path:?} is not a valid absolute path")).help =
+                Some("use a path like \"/var/lib/data\", without ':', ',', '..' or a trailing '/'".into());
         }
     }
 
     fn container_in_vm(&mut self, path: &str, unit: &Unit, container: &Container, vm: &VmSettings) {
         let at = format!("{path}.run");
         if container.host_network {
-            self.report(&at, "a virtual machine has a network of its own").help = Some("leave out network".into());
+            self.report(&at, "a VM cannot use host networking").help = Some("leave out network".into());
         }
         if matches!(container.image, Image::Nix { .. }) {
             self.report(&at, "a closure without an image cannot have isolation = \"vm\"").help =
@@ -161,7 +161,7 @@ impl Check<'_> {
         if unit.process.privileges().next().is_some() {
             self.report(
                 format!("{path}.process"),
-                "groups and capabilities of the node mean nothing in a virtual machine",
+                "groups and capabilities of the host do not apply in a VM",
             )
             .help = Some("leave them out; root has all capabilities there".into());
         }
@@ -200,7 +200,7 @@ impl Check<'_> {
             .as_ref()
             .is_some_and(|text| !(1..=200).contains(&text.len()) || text.contains(char::is_control))
         {
-            self.report(&at, "ready is a part of one line on the console, of at most 200 bytes");
+            self.report(&at, "ready must be a single line of at most 200 bytes");
         }
         if machine.vm.snapshot {
             self.report(&at, "only a container with isolation = \"vm\" can start from a snapshot");
@@ -213,15 +213,15 @@ impl Check<'_> {
     fn vm(&mut self, path: &str, unit: &Unit, vm: &VmSettings, packages: usize) {
         let at = format!("{path}.run");
         if let Some(user) = &unit.user {
-            let message = format!("a virtual machine has users of its own, so nothing runs as {user} on the node");
+            let message = format!("a VM has its own users, so it cannot run as host user {user}");
             self.report(format!("{path}.user"), message).help =
-                Some("leave it out, and say it in the machine's modules or in container()".into());
+                Some("remove it, and set the user in the guest's modules or in container()".into());
         }
         if min_memory(unit) < VM_MEMORY {
-            self.report(format!("{path}.memory"), format!("Linux does not boot in less than {VM_MEMORY}"));
+            self.report(format!("{path}.memory"), format!("a VM needs at least {VM_MEMORY} to boot"));
         }
         if vm.vcpus.is_some_and(|vcpus| !(1..=VmSettings::MAX_VCPUS).contains(&vcpus)) {
-            self.report(&at, format!("a virtual machine has from 1 to {} vcpus", VmSettings::MAX_VCPUS));
+            self.report(&at, format!("a VM must have from 1 to {} vcpus", VmSettings::MAX_VCPUS));
         }
         if unit.volumes.len() + packages > MOST_DISKS {
             self.report(&at, format!("a virtual machine has at most {MOST_DISKS} volumes and mounted directories"));
@@ -239,11 +239,11 @@ impl Check<'_> {
                 let near = self.suggestion(port.as_str(), unit.ports.keys().map(Name::as_str));
                 self.report(
                     at,
-                    format!("it publishes the port {:?}, which the service does not have", port.as_str()),
+                    format!("cannot publish undeclared port {:?}", port.as_str()),
                 )
                 .help = near.or_else(|| Some(format!("declare it: ports = {{\"{port}\": dynamic()}}")));
             } else if *number == 0 {
-                self.report(at, "no program can listen on port 0");
+                self.report(at, "invalid port 0: must be from 1 to 65535");
             }
         }
     }

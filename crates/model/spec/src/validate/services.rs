@@ -23,7 +23,7 @@ impl<'a> Check<'a> {
         }
         self.unit(&path, &service.unit);
         if service.unit.once {
-            self.report(format!("{path}.once"), "a service is restarted whenever it ends").help =
+            self.report(format!("{path}.once"), "a service is restarted whenever it exits").help =
                 Some("declare a program that runs to completion as a job".into());
         }
         self.exclusive_volumes(&path, service);
@@ -41,16 +41,16 @@ impl<'a> Check<'a> {
     /// Reports settings that do not fit a daemon, whose replicas depend on the nodes alone.
     fn daemon(&mut self, path: &str, service: &Service) {
         if service.replicas != 0 {
-            let message = "a daemon runs once on every node that fits, so it has no number of replicas";
+            let message = "a daemon runs once on every eligible node, so it cannot set replicas";
             self.report(format!("{path}.replicas"), message).help = Some("leave out one of the two".into());
         }
         if !service.rules.spread.is_empty() {
-            let message = "a daemon runs on every node that fits, so there is nothing to spread";
-            let help = "leave out the spread; require says which nodes fit";
+            let message = "a daemon runs on every eligible node, so it cannot set spread";
+            let help = "remove spread; select nodes with require";
             self.report(format!("{path}.spread"), message).help = Some(help.into());
         }
         if service.unit.singleton {
-            let message = "a daemon belongs to its nodes, so it cannot be a singleton";
+            let message = "a daemon is pinned to its nodes, so it cannot be a singleton";
             let help = "leave out one of the two: no replica of a daemon ever moves to another node";
             self.report(format!("{path}.singleton"), message).help = Some(help.into());
         }

@@ -21,7 +21,7 @@ impl Check<'_> {
         let declared = spec.bases.len() + spec.pools.len() + spec.namespaces.len() + named;
         if declared > Spec::MAX_DECLARATIONS {
             let message =
-                format!("{declared} things are declared besides nodes; at most {} may be", Spec::MAX_DECLARATIONS);
+                format!("{declared} objects other than nodes are declared; the limit is {}", Spec::MAX_DECLARATIONS);
             self.report("", message);
         }
         for (name, base) in &spec.bases {
@@ -71,7 +71,7 @@ impl Check<'_> {
         }
         if received > MAX_RECEIVED_PORTS {
             let message = format!(
-                "the services get {received} ports of others as variables; at most {MAX_RECEIVED_PORTS} may be"
+                "the services receive {received} port variables in total; the limit is {MAX_RECEIVED_PORTS}"
             );
             self.report("services", message).help = Some("remove services from uses that are not called".into());
         }

@@ -18,7 +18,7 @@ impl Check<'_> {
                 self.report(&at, format!("the service has no port {:?}", metrics.port.as_str())).help = help;
             }
             if !metrics.path.starts_with('/') || !is_word(&metrics.path) || metrics.path.contains(['?', '#']) {
-                self.report(&at, "the path of metrics starts with \"/\", has at most 256 bytes, and has neither white space nor a query");
+                self.report(&at, "the metrics path must start with \"/\", be at most 256 bytes, and have no whitespace or query");
             }
             let is_name = |name: &str| {
                 is_word(name) && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_:".contains(&byte))
@@ -26,13 +26,13 @@ impl Check<'_> {
             if !metrics.request_metric.as_deref().is_none_or(is_name) {
                 self.report(
                     format!("{path}.request_metric"),
-                    "the name of a metric has at most 256 letters, digits and \"_\"",
+                    "a metric name must be at most 256 letters, digits and \"_\"",
                 );
             }
         }
-        let help = "declare where it serves them: metrics = http(\"/metrics\", port = \"http\")";
+        let help = "add metrics = http(\"/metrics\", port = \"http\")";
         if service.deadline.is_some() && service.metrics.is_none() {
-            self.report(format!("{path}.deadline"), "a deadline is measured by the service's own metrics").help =
+            self.report(format!("{path}.deadline"), "a deadline requires a metrics endpoint").help =
                 Some(help.into());
         }
         if let Some(sender) = &service.deadline_from {
@@ -45,24 +45,24 @@ impl Check<'_> {
         let at = format!("{path}.name");
         let latencies = service.objectives.values().filter_map(|objective| objective.latency);
         if latencies.chain(service.deadline).any(|limit| limit.get() == 0) {
-            self.report(&at, "no request can keep a deadline or a latency of 0s");
+            self.report(&at, "deadlines and latency thresholds must be greater than 0s");
         }
         for (name, objective) in &service.objectives {
             if objective.latency.is_some() && service.metrics.is_none() {
                 self.report(
                     &at,
-                    format!("the latency of the objective {name} is measured by the service's own metrics"),
+                    format!("the latency threshold of SLO {name} requires a metrics endpoint"),
                 )
                 .help = Some(help.into());
             }
             if !(Objective::MIN_WINDOW..=Objective::MAX_WINDOW).contains(&objective.window) {
-                self.report(&at, format!("the window of the objective {name} is not within 1h to 30d"));
+                self.report(&at, format!("the window of SLO {name} must be from 1h to 30d"));
             }
         }
         if service.objectives.len() > Objective::PER_SERVICE {
             self.report(
                 &at,
-                format!("{} objectives; at most {} may be", service.objectives.len(), Objective::PER_SERVICE),
+                format!("{} SLOs; the limit is {}", service.objectives.len(), Objective::PER_SERVICE),
             );
         }
     }
@@ -83,7 +83,7 @@ impl Check<'_> {
         };
         limits.extend(counts.into_iter().map(of_one));
         for (owner, count, most) in limits.into_iter().filter(|(_, count, most)| count > most) {
-            self.report("services", format!("{owner} {count} objectives; at most {most} may be"));
+            self.report("services", format!("{owner} {count} SLOs; the limit is {most}"));
         }
     }
 
@@ -98,7 +98,7 @@ impl Check<'_> {
             spec.log_sinks.values().filter(|sink| sink.namespace.is_none()).flat_map(|sink| sink.secret_names());
         let own = spec.telemetry.iter().flat_map(|telemetry| telemetry.secrets()).cloned();
         if let Some(name) = units.chain(gateways).chain(sinks).chain(own).find(is_reserved_secret) {
-            self.report("cluster", format!("the secret {name} belongs to the servers, and cannot be used"));
+            self.report("cluster", format!("secret {name} is reserved for the servers"));
         }
     }
 
@@ -128,7 +128,7 @@ impl Check<'_> {
                         .first()
                         .is_some_and(|name| is_word(name) && !name.contains('/') && !name.starts_with('.'))
                     {
-                        self.report("telemetry.alerts", "the program of an alert is named without a directory").help =
+                        self.report("telemetry.alerts", "an alert command must be a file name without a directory").help =
                             Some("put it into /etc/icefield/alerts on each server".into());
                     }
                 }
@@ -153,7 +153,7 @@ impl Check<'_> {
             || server.contains('@')
             || !["smtp://", "smtps://"].iter().any(|start| server.starts_with(start))
         {
-            self.report(at, "a mail server is a URL without a user, like \"smtps://mail.example.org\"").help =
+            self.report(at, "the mail server must be a URL without credentials, like \"smtps://mail.example.org\"").help =
                 Some("give the user and the password as login = secret(\"…\")".into());
         }
     }

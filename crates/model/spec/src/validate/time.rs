@@ -34,7 +34,7 @@ impl Check<'_> {
 
     fn time_servers(&mut self, at: &str, servers: &[String]) {
         if servers.len() > MAX_SERVERS {
-            self.report(at, format!("{} time servers are named; at most {MAX_SERVERS} may be", servers.len()));
+            self.report(at, format!("{} time servers; the limit is {MAX_SERVERS}", servers.len()));
         }
         for server in servers.iter().filter(|server| server.starts_with('[') || Host::new(server).is_err()) {
             self.report(at, format!("{server:?} is neither a host name nor an address"));
@@ -43,7 +43,7 @@ impl Check<'_> {
 
     fn ptp(&mut self, at: &str, Ptp { interface, domain, accuracy, .. }: &Ptp) {
         if !crate::is_interface(interface) {
-            self.report(at, format!("{interface:?} is not the name of a network interface"));
+            self.report(at, format!("invalid network interface name {interface:?}"));
         }
         if *domain > 127 {
             self.report(at, "domain must be at most 127");
@@ -56,15 +56,15 @@ impl Check<'_> {
     fn gps(&mut self, at: &str, gps: &Gps) {
         let device = &gps.receiver.device;
         if !is_device(device, &SERIAL_LINES) {
-            self.report(at, format!("{device:?} is not a serial line")).help =
-                Some("name one like \"/dev/ttyACM0\", or its link in /dev/serial/by-id".into());
+            self.report(at, format!("{device:?} is not a serial device")).help =
+                Some("use one like \"/dev/ttyACM0\", or its symlink in /dev/serial/by-id".into());
         }
         if !BAUDS.contains(&gps.receiver.baud) {
             self.report(at, format!("baud must be one of {BAUDS:?}"));
         }
         match &gps.pps {
             Some(Pulse::Device(path)) if !is_device(path, &["/dev/pps"]) || path.contains(':') => {
-                self.report(at, format!("{path:?} is not a device for pulses, as \"/dev/pps0\" is"));
+                self.report(at, format!("{path:?} is not a PPS device like \"/dev/pps0\""));
             }
             Some(Pulse::Serial) if !gps.receiver.gpsd => {
                 self.report(at, "pps = True needs gpsd, which watches the serial line for pulses").help =
@@ -81,7 +81,7 @@ impl Check<'_> {
             if gps.pps.is_none() {
                 let message =
                     "serve_ptp needs pps: without pulses the time is tenths of a second off, and PTP would hide that";
-                self.report(at, message).help = Some("serve_ntp passes the error on with the time".into());
+                self.report(at, message).help = Some("use serve_ntp, which reports the error bound to clients".into());
             }
         }
     }
@@ -99,7 +99,7 @@ impl Check<'_> {
             Some(grade) if grade == most => {}
             next => {
                 let message =
-                    format!("clocks are graded in steps of 1, 2 and 5 from 100ns to 100s, and {most} is none");
+                    format!("invalid clock error bound {most}: must be in the 1-2-5 series from 100ns to 100s");
                 let grades =
                     std::iter::successors(clock_grade(Nanos::new(0)), |grade| clock_grade(Nanos::new(grade.get() + 1)));
                 let near = grades.take_while(|grade| *grade < most).last().into_iter().chain(next);
@@ -108,7 +108,7 @@ impl Check<'_> {
             }
         }
         if self.declared.any && !self.declared.has_time {
-            self.report(at, "no node has a source of time, so no clock is good enough").help =
+            self.report(at, "no node has a time source, so the clock requirement cannot be met").help =
                 Some("give their base one: base(\"timed\", time = ntp([\"10.0.0.1\"]))".into());
         }
     }

@@ -69,8 +69,8 @@ impl Check<'_> {
     }
 
     fn report_overflow(&mut self, path: String, who: &str, verb: &str, resource: &str) {
-        let message = format!("all {who} together {verb} more {resource} than can be counted");
+        let message = format!("overflow: all {who} together {verb} too much {resource}");
         self.report(path, message).help =
-            Some("the sum must be below 2^63; surely one of the amounts is too large".into());
+            Some("the sum must be below 2^63; check for an oversized quantity".into());
     }
 }

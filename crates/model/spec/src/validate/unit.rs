@@ -12,12 +12,12 @@ impl<'a> Check<'a> {
             let Some(claim) = port.fixed_claim() else { continue };
             let at = format!("{path}.ports.{name}");
             if claim.number == 0 {
-                self.report(at, "0 is not a port");
+                self.report(at, "invalid port 0: must be from 1 to 65535");
                 continue;
             }
             let taken = fixed.entry(claim.number).or_default();
             if let Some((other, other_name)) = taken.iter().find(|(other, _)| other.clashes(claim)) {
-                let message = format!("port {claim} is also taken by {:?}", other_name.as_str());
+                let message = format!("port {claim} is already used by {:?}", other_name.as_str());
                 let help = (claim.protocols == Protocols::Both || other.protocols == Protocols::Both).then(|| {
                     let number = claim.number;
                     format!(
@@ -37,9 +37,9 @@ impl<'a> Check<'a> {
         self.run(path, unit);
         self.process(path, unit);
         if unit.memory == Bytes::default() {
-            self.report(format!("{path}.memory"), "memory is 0: nothing can run in that");
+            self.report(format!("{path}.memory"), "memory must be greater than 0");
         } else {
-            self.tiny_memory(&format!("{path}.memory"), unit.memory, "no program can run in that");
+            self.tiny_memory(&format!("{path}.memory"), unit.memory, "too little to run a process");
         }
         self.needs(&format!("{path}.resources"), &unit.resources);
         self.volumes(path, unit);
@@ -50,14 +50,14 @@ impl<'a> Check<'a> {
         for (variable, value) in &unit.env {
             let at = format!("{path}.env.{variable}");
             if !is_variable(variable) {
-                self.report(&at, format!("{variable:?} is not the name of a variable"));
+                self.report(&at, format!("invalid variable name {variable:?}"));
             } else if variable.starts_with("ICEFIELD_") || given.contains(variable) {
-                self.report(&at, format!("{variable} is given by Icefield itself"));
+                self.report(&at, format!("{variable} is reserved by Icefield"));
             }
             self.text(&at, value, &known, unit);
         }
         for variable in discovery.intersection(&given) {
-            let message = format!("${variable} belongs to the service itself, but also to a service that it uses");
+            let message = format!("${variable} is defined both by the service and by a service in uses");
             self.report(format!("{path}.uses"), message).help = Some("give one of them another name".into());
         }
         self.variable_collisions(path, unit);
@@ -87,7 +87,7 @@ impl<'a> Check<'a> {
             self.report(format!("{path}.restart"), message);
         }
         if unit.stop_grace > Millis::new(3_600_000) {
-            self.report(format!("{path}.stop_grace"), "more than an hour to stop is surely a mistake");
+            self.report(format!("{path}.stop_grace"), "the time to stop must be at most 1h");
         }
     }
 }

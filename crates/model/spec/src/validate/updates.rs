@@ -30,7 +30,7 @@ impl Check<'_> {
                     self.report(at, "the canary has no replicas, so it would test nothing");
                 }
                 Share::Percent(percent @ 101..) => {
-                    self.report(at, format!("percent is {percent}; there are no more than 100"));
+                    self.report(at, format!("percent is {percent}, but must be at most 100"));
                 }
                 Share::Count(_) | Share::Percent(_) => {}
             }
@@ -43,16 +43,16 @@ impl Check<'_> {
         let (what, instead) = match update.kind {
             Strategy::BlueGreen { .. } => ("blue/green", "use rolling() or canary()"),
             Strategy::Rolling | Strategy::Canary { .. } if update.max_unavailable == 0 => {
-                ("max_surge", "leave it out, and let max_unavailable be 1")
+                ("max_surge", "remove it, and set max_unavailable = 1")
             }
             Strategy::Rolling | Strategy::Canary { .. } => ("max_surge", "leave out max_surge"),
         };
         let reason = if service.daemon {
-            Some("a daemon runs once on every node that fits, so no node is left for another one".to_owned())
+            Some("a daemon already runs on every eligible node".to_owned())
         } else if !service.unit.volumes.is_empty() {
-            Some("a replica's volumes are its own, so one that is started beside it would find them empty".to_owned())
+            Some("volumes are per replica, so a surge replica would start with empty ones".to_owned())
         } else if service.unit.singleton {
-            Some("a singleton must have ended before another one takes its place".to_owned())
+            Some("a singleton must stop before its replacement starts".to_owned())
         } else {
             self.too_few_nodes(service)
         };
@@ -76,7 +76,8 @@ impl Check<'_> {
         let nodes = self.spec.node_count();
         (needed > nodes).then(|| {
             format!(
-                "{one_per_node}a node holds one at most, so {} and {more} more need {needed} nodes, and {nodes} are declared",
+                "{one_per_node}only one replica fits per node, so {} plus {more} surge replicas need {needed} nodes, but {nodes} \
+                 are declared",
                 service.replicas
             )
         })

@@ -18,10 +18,10 @@ impl Check<'_> {
                 continue;
             }
             if size == Bytes::default() {
-                self.report(at, "a volume of size 0 holds nothing");
+                self.report(at, "a volume's size must be greater than 0");
             } else if size < MIN_SIZE {
                 let number = size.get();
-                let message = format!("a volume of {number} bytes holds next to nothing");
+                let message = format!("a volume of {number} bytes is too small");
                 self.report(at, message).help = Some(format!("did you mean \"{number}GiB\"?"));
             } else if let Some(disk) = self.declared.resources.get("disk").copied() {
                 self.is_same_kind(&at, Amount::Bytes(size), disk);
@@ -38,7 +38,7 @@ impl Check<'_> {
 
     fn source(&mut self, at: &str, volume: &Volume) {
         if volume.size.is_some() && !volume.source.is_host() {
-            self.report(at, "a volume that is not on the node takes none of its disk, so it has no size");
+            self.report(at, "a network volume uses no local disk, so it cannot have a size");
         }
         let plain = |text: &str| !text.is_empty() && !text.contains(|c: char| c.is_control() || c.is_whitespace());
         let part = |text: &str| plain(text) && !text.starts_with('-') && !text.contains(['/', '@', ',']);
@@ -46,21 +46,21 @@ impl Check<'_> {
             VolumeSource::Host => {}
             VolumeSource::Nfs { server, path, options, .. } => {
                 if !part(server) {
-                    self.report(at, format!("{server:?} is not the name or the address of a server"));
+                    self.report(at, format!("invalid NFS server {server:?}"));
                 }
                 if !plain(path) || !path.starts_with('/') {
-                    self.report(at, format!("{path:?} is not a whole path")).help =
-                        Some("write what the server exports, like \"/export/db\"".into());
+                    self.report(at, format!("{path:?} is not a valid absolute path")).help =
+                        Some("use the export path, like \"/export/db\"".into());
                 }
                 if !options.is_empty() && (!plain(options) || options.starts_with('-')) {
-                    self.report(at, format!("{options:?} are not options of a mount")).help =
+                    self.report(at, format!("invalid mount options {options:?}")).help =
                         Some("write them with commas and no spaces, like \"vers=4.2,hard\"".into());
                 }
             }
             VolumeSource::Rbd { pool, image, filesystem } => {
                 for (what, text) in [("a pool", pool), ("an image", image), ("a file system", filesystem)] {
                     if !part(text) {
-                        self.report(at, format!("{text:?} is not the name of {what}"));
+                        self.report(at, format!("{text:?} is not a valid name for {what}"));
                     }
                 }
             }
@@ -74,9 +74,9 @@ impl Check<'_> {
         if !service.daemon && service.replicas <= 1 {
             return;
         }
-        let message = format!("only one replica can have the volume {:?}", name.as_str());
+        let message = format!("volume {:?} can only be mounted by one replica", name.as_str());
         self.report(format!("{path}.volumes.{name}"), message).help =
-            Some("let the service have one replica; an nfs() that all may have at once is shared = True".into());
+            Some("set replicas = 1, or use nfs() with shared = True".into());
     }
 
     /// Reports names of data that several services of a namespace have, and names of volumes that are not on a node's disk.
@@ -87,8 +87,8 @@ impl Check<'_> {
             let path = format!("services.{service}.volumes.{volume}");
             if !declared.unit.volumes.get(volume).is_some_and(|volume| volume.source.is_host()) {
                 let message =
-                    format!("there is no volume {:?} on the node's disk that could be called {name}", volume.as_str());
-                self.report(path, message).help = Some("name a volume that is made by volume()".into());
+                    format!("local volume {:?} not found, so it cannot be named {name}", volume.as_str());
+                self.report(path, message).help = Some("only a volume() can be named".into());
                 continue;
             }
             let Some(other) = owners.get(&(declared.namespace.as_ref(), name)) else {
@@ -96,10 +96,10 @@ impl Check<'_> {
                 continue;
             };
             let other = other.clone();
-            let message = format!("two services claim the data {:?}", name.as_str());
+            let message = format!("two services claim the named volume {:?}", name.as_str());
             let problem = self.report(path, message);
             problem.help =
-                Some("give one of them another name, or none; a renamed service replaces the one before".into());
+                Some("change or remove one of the names; when renaming a service, remove the old one".into());
             problem.other = Some(other);
         }
     }
@@ -120,7 +120,7 @@ impl Check<'_> {
                     continue;
                 };
                 if is_exclusive || *is_taken {
-                    let message = format!("{other} has {device:?} too, and only one may");
+                    let message = format!("{other} already uses the exclusive volume {device:?}");
                     self.report(format!("{field}.{user}.volumes.{name}"), message);
                 }
             }

@@ -84,7 +84,7 @@ pub struct FileMode(u32);
 
 /// The error for a text that is not a [`FileMode`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is not a file's mode; write it in octal, like \"0644\", with at most 0777")]
+#[error("invalid file mode {0:?}: must be octal like \"0644\", and at most 0777")]
 pub struct InvalidMode(String);
 
 impl FileMode {

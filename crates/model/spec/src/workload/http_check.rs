@@ -64,7 +64,7 @@ pub struct StatusRange {
 
 /// The error for a text that is not a [`StatusRange`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("{0:?} is no status of HTTP; write it like 200 or \"200-299\"")]
+#[error("invalid HTTP status {0:?}: expected one like 200 or \"200-299\"")]
 pub struct InvalidStatus(String);
 
 impl HttpCheck {
@@ -164,7 +164,7 @@ impl JsonSchema for StatusRange {
         schemars::json_schema!({
             "type": "string",
             "pattern": "^[1-5][0-9]{2}(-[1-5][0-9]{2})?$",
-            "description": "A status of HTTP, or a range with both ends: \"200\", \"200-299\".",
+            "description": "An HTTP status or an inclusive range: \"200\", \"200-299\".",
         })
     }
 }

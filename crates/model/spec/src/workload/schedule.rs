@@ -78,12 +78,12 @@ impl Schedule {
         // The library accepts more characters than the programs that schedules are converted for, such as systemd.
         let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '*' | ',' | '-' | '/');
         if let Some(sign) = self.cron.chars().find(|c| !c.is_whitespace() && !plain(*c)) {
-            return Err(pattern(format!("{sign:?} has no meaning there")));
+            return Err(pattern(format!("unexpected character {sign:?}")));
         }
         let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).build();
         let cron = parser.parse(&self.cron).map_err(|error| pattern(error.to_string()))?;
         if [&cron.pattern.days, &cron.pattern.days_of_week].iter().any(|field| field.has_modifiers()) {
-            return Err(pattern("\"L\" and \"W\" have no meaning there".into()));
+            return Err(pattern("\"L\" and \"W\" are not supported".into()));
         }
         let zone = TimeZoneDatabase::bundled()
             .get(&self.timezone)
@@ -91,7 +91,7 @@ impl Schedule {
         let is_every_hour = cron.pattern.hours.values().len() == 24;
         let timetable = Timetable { cron, zone, is_every_hour };
         if !timetable.has_days() || timetable.after(Timestamp::EPOCH).is_none() {
-            return Err(pattern("no such day ever comes".into()));
+            return Err(pattern("it never matches a date".into()));
         }
         Ok(timetable)
     }
@@ -169,7 +169,7 @@ impl Timetable {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidSchedule {
     /// The pattern is malformed, or matches no day at all.
-    #[error("{pattern:?} is not a schedule: {reason}")]
+    #[error("invalid cron schedule {pattern:?}: {reason}")]
     Pattern {
         /// The pattern.
         pattern: String,
@@ -177,7 +177,7 @@ pub enum InvalidSchedule {
         reason: String,
     },
     /// The time zone does not exist.
-    #[error("{name:?} is not a time zone")]
+    #[error("unknown time zone {name:?}")]
     Timezone {
         /// The name that was given.
         name: String,
@@ -286,8 +286,8 @@ mod tests {
             ("@daily", "it has 1 field, not 5"),
             ("0 0 L * *", "have no meaning"),
             ("0 0 * * 5#2", "'#' has no meaning"),
-            ("0 0 30 2 *", "no such day ever comes"),
-            ("0 0 31 feb,4,6,9,11 *", "no such day ever comes"),
+            ("0 0 30 2 *", "it never matches a date"),
+            ("0 0 31 feb,4,6,9,11 *", "it never matches a date"),
             ("1,".repeat(1_000_000).as_str(), "is not a schedule: it is longer than 1000 bytes"),
         ] {
             assert!(wrong(cron, "UTC").contains(reason), "{cron}: {}", wrong(cron, "UTC"));

@@ -37,7 +37,7 @@ pub struct ReplicaContext<'a> {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidReference {
     /// A `$` without a name after it.
-    #[error("a lone \"$\"; write \"$$\" for the character itself")]
+    #[error("a lone \"$\"; write \"$$\" for a literal dollar sign")]
     Lone,
     /// A `${` without a closing `}`.
     #[error("\"${{\" without a closing \"}}\"")]
@@ -46,10 +46,10 @@ pub enum InvalidReference {
     #[error("unknown variable ${0}")]
     Unknown(String),
     /// The expanded text is longer than Linux can pass to a program.
-    #[error("it becomes longer than {} KiB, which no program can be given", MAX_TEXT_LEN >> 10)]
+    #[error("the expanded value exceeds the exec limit of {} KiB", MAX_TEXT_LEN >> 10)]
     TooLong,
     /// All expanded texts together are longer than Linux can pass to a program.
-    #[error("together they become longer than {} MiB, which no program can be given", MAX_TOTAL_LEN >> 20)]
+    #[error("the expanded values exceed the total exec limit of {} MiB", MAX_TOTAL_LEN >> 20)]
     TooMany,
 }
 
