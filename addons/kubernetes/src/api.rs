@@ -217,13 +217,13 @@ impl Kubernetes {
     /// Creates an object, unless one has its name.
     pub(crate) async fn create(&self, object: &Object) -> Result<Object, ApiError> {
         let id = object.id();
-        let path = format!("{}?fieldManager={MANAGER}-bridge", collection(&id.kind, &id.namespace)?);
+        let path = format!("{}?fieldManager={MANAGER}-scheduler", collection(&id.kind, &id.namespace)?);
         self.send(Method::POST, &path, Some(("application/json", &object.0))).await
     }
 
     /// Changes an object by a merge patch (RFC 7386).
     pub(crate) async fn patch(&self, id: &ObjectId, patch: &Value) -> Result<Object, ApiError> {
-        let path = format!("{}?fieldManager={MANAGER}-bridge", path(id)?);
+        let path = format!("{}?fieldManager={MANAGER}-scheduler", path(id)?);
         self.send(Method::PATCH, &path, Some(("application/merge-patch+json", patch))).await
     }
 

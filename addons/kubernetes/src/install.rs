@@ -1,4 +1,4 @@
-//! The objects of the bridge itself.
+//! The objects of the Icefield scheduler itself.
 
 use data_encoding::BASE64;
 use icefield_spec::Revision;
@@ -9,14 +9,14 @@ use crate::kinds::Kind;
 use crate::manifests::{Object, ObjectId, keys};
 use crate::{ApiError, Kubernetes};
 
-/// The namespace of the bridge.
+/// The namespace of the Icefield scheduler.
 pub const NAMESPACE: &str = "icefield-system";
 /// The name of all its objects.
-pub const NAME: &str = "icefield-bridge";
+pub const NAME: &str = "icefield-scheduler";
 /// The port of its webhook in its pods.
 pub const PORT: u16 = 8443;
 
-/// All that the bridge may do in the whole cluster, as (kinds, verbs). It can read no Secret and no ConfigMap, and change no node.
+/// All that the Icefield scheduler may do in the whole cluster, as (kinds, verbs). It can read no Secret and no ConfigMap, and change no node.
 const CLUSTER_ROLE_RULES: [(&[&str], &[&str]); 4] = [
     (&["Pod"], &["list", "watch", "patch", "delete"]),
     (&["Node"], &["list", "watch"]),
@@ -27,7 +27,7 @@ const CLUSTER_ROLE_RULES: [(&[&str], &[&str]); 4] = [
 /// All that it may do with its own objects.
 const ROLE_RULES: [(&[&str], &[&str]); 2] = [(&["Lease"], &["get", "patch"]), (&["Secret"], &["get"])];
 
-/// The place where the bridge runs.
+/// The place where the Icefield scheduler runs.
 #[derive(Debug, Clone)]
 pub enum Location {
     /// In two pods with this image, whose entry point is `icefield-kubernetes`.
@@ -96,7 +96,7 @@ fn pods(image: &str, certificate: &str) -> [Object; 3] {
     let labels = json!({ "app.kubernetes.io/name": NAME });
     let selector = json!({ "matchLabels": labels });
     let container = json!({
-        "name": "bridge",
+        "name": "scheduler",
         "image": image,
         "args": ["scheduler", "run"],
         "ports": [{ "name": "https", "containerPort": PORT }],
@@ -125,7 +125,7 @@ fn pods(image: &str, certificate: &str) -> [Object; 3] {
     ]
 }
 
-/// Returns the objects of the bridge in the order in which they are applied, with a new key for its webhook.
+/// Returns the objects of the Icefield scheduler in the order in which they are applied, with a new key for its webhook.
 ///
 /// # Errors
 /// The address is not a valid name for a certificate.
@@ -158,7 +158,7 @@ pub fn objects(location: &Location) -> Result<Vec<Object>, rcgen::Error> {
     Ok(objects)
 }
 
-/// Removes the bridge, and lifts the gates that are left. Returns their number. The namespace stays.
+/// Removes the Icefield scheduler, and lifts the gates that are left. Returns their number. The namespace stays.
 pub async fn uninstall(api: &Kubernetes) -> Result<usize, ApiError> {
     let kinds = [
         "MutatingWebhookConfiguration",

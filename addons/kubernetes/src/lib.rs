@@ -7,21 +7,21 @@
 //! | [`deploy`] | plans, server-side apply and pruning | the command line |
 //! | [`rollouts`] | the steps of rollouts, and their status | both |
 //! | [`model`] | pods and nodes as input of the placement engine; no I/O | both |
-//! | [`controller`] | the webhook, the election, and the lifting of scheduling gates | the bridge |
-//! | [`install`] | the bridge's own objects and permissions | the command line |
+//! | [`controller`] | the webhook, the election, and the lifting of scheduling gates | the Icefield scheduler |
+//! | [`install`] | the Icefield scheduler's own objects and permissions | the command line |
 //! | [`rebalance`], [`advice`] | evictions; risks of nodes and reservations | the command line |
 //! | [`clock`] | the label with the grade of a node's clock | each node |
 //!
 //! # Words
 //!
-//! - **bridge**: the controller that has the placement engine choose the nodes of pods in a Kubernetes cluster.
+//! - **scheduler**: the controller that has the placement engine choose the nodes of pods in a Kubernetes cluster.
 //!
 //! # Invariants
 //!
 //! - Only objects that Icefield has applied for the same declaration are pruned, and none with data.
-//! - The state of a rollout on Kubernetes is an annotation of its workload. Each write names the version that it has read, so the bridge
+//! - The state of a rollout on Kubernetes is an annotation of its workload. Each write names the version that it has read, so the Icefield scheduler
 //!   and any number of commands may take steps at once.
-//! - The bridge never binds a pod, and gives a gate only while an instance leads.
+//! - The Icefield scheduler never binds a pod, and gives a gate only while an instance leads.
 
 pub mod advice;
 mod api;

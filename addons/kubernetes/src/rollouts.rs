@@ -1,6 +1,6 @@
 //! Takes the steps of rollouts, and reads their status.
 //!
-//! The bridge and any number of commands may do this at the same time. Each write names the version that it is based on, so a
+//! The Icefield scheduler and any number of commands may do this at the same time. Each write names the version that it is based on, so a
 //! process with an old view changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};

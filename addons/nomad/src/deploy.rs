@@ -106,7 +106,7 @@ pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result
     }
     if limit.is_none() && planned.iter().any(|job| job.check_index.is_some() && !job.declared.after.is_empty()) {
         return Err(CommandError::new("this command enforces the order of `after` itself, so it must wait")
-            .hint("leave out --no-wait"));
+            .hint("remove --no-wait"));
     }
     for job in &stopped {
         nomad.send(reqwest::Method::DELETE, &job_path(text(&job["ID"]), ""), None).await?;
@@ -168,7 +168,7 @@ fn view<'a>(states: impl Iterator<Item = (&'a str, &'a JobState)>, mut tally: Ta
             JobState::Done => (style("done").green(), String::new()),
             JobState::Waiting(note) => (style("progressing").yellow(), one_line(note.clone())),
             JobState::NeedsPromotion => {
-                (style("progressing").yellow(), format!("`icefield rollout promote {name} --on nomad` goes on"))
+                (style("progressing").yellow(), format!("continue with `icefield rollout promote {name} --on nomad`"))
             }
             JobState::Failed(note) => (style("failed").red(), one_line(note.clone())),
         };
@@ -287,7 +287,7 @@ pub(crate) async fn steer(
         }
         RolloutRequest::Promote => {
             let found = deployment(&nomad, &job).await?.filter(|own| own["Status"] == "running");
-            let found = found.ok_or_else(|| CommandError::new(format!("{service} waits for no confirmation")))?;
+            let found = found.ok_or_else(|| CommandError::new(format!("{service} is not waiting for promotion")))?;
             let deployment: String =
                 text(&found["ID"]).chars().filter(|own| own.is_ascii_alphanumeric() || *own == '-').collect();
             nomad

@@ -192,7 +192,7 @@ fn fill(plane: &ControlPlane, spec: &ResolvedSpec, is_gated: bool) -> Result<(),
 pub(crate) fn schedule(spec: &ResolvedSpec, icefield: Option<&Path>, qps: u32) -> Result<SchedulingRun, Failure> {
     let mut plane = ControlPlane::start();
     fill(&plane, spec, icefield.is_some())?;
-    let bridge = icefield.map(|icefield| format!("env KUBECONFIG=admin.conf {} bridge", icefield.display()));
+    let bridge = icefield.map(|icefield| format!("env KUBECONFIG=admin.conf {} kubernetes scheduler", icefield.display()));
     let address = icefield_lab::reserve_port()?;
     if let Some(icefield) = icefield {
         Command::new(icefield)

@@ -38,7 +38,7 @@ impl Drop for Instance {
 impl Instance {
     fn start(lab: &KubernetesLab, address: &str) -> Self {
         let mut command = lab.environment.command();
-        let (_, kubeconfig) = lab.plane.login("icefield-system", "icefield-bridge");
+        let (_, kubeconfig) = lab.plane.login("icefield-system", "icefield-scheduler");
         let instance = Self(
             command.args(["kubernetes", "scheduler", "run", "--listen", address]).env("KUBECONFIG", kubeconfig).spawn().unwrap(),
             address.into(),
@@ -54,7 +54,7 @@ impl Instance {
             .unwrap();
         String::from_utf8_lossy(&metrics.stdout)
             .lines()
-            .find_map(|line| line.strip_prefix(&format!("icefield_bridge_{name} "))?.parse().ok())
+            .find_map(|line| line.strip_prefix(&format!("icefield_scheduler_{name} "))?.parse().ok())
     }
 
     fn signal(&self, name: &str) {
@@ -125,7 +125,7 @@ fn the_bridge_places_explains_and_rebalances() {
     assert!(lab.pods("web").iter().any(|pod| reason(pod) == "moved by a rebalancing"));
     assert!(bridge.metric("pods_placed_total") >= Some(8));
 
-    let own = lab.api.with_token(&lab.plane.login("icefield-system", "icefield-bridge").0);
+    let own = lab.api.with_token(&lab.plane.login("icefield-system", "icefield-scheduler").0);
     for (method, path) in [
         ("GET", "/api/v1/namespaces/lab/secrets/x"),
         ("GET", "/api/v1/namespaces/icefield-system/secrets"),

@@ -270,7 +270,7 @@ pub(crate) async fn steer(
                 record.is_promoted = record.phase == Phase::Holding;
                 record.is_promoted
             };
-            (rollout.change(&api, promote).await?, "waits for no confirmation")
+            (rollout.change(&api, promote).await?, "is not waiting for promotion")
         }
     };
     if !is_done {

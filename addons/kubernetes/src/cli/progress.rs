@@ -77,7 +77,7 @@ fn note(rollout: &Rollout, counts: &ReplicaCounts, all: &[Rollout]) -> (String, 
             return (format!("{healthy}/{} candidate replicas of {target} healthy", record.trial.unwrap_or(0)), true);
         }
         Phase::Holding if record.needs_promotion() => {
-            format!("{target} is healthy; `icefield rollout promote {} --on kubernetes` goes on", record.policy.service)
+            format!("{target} is healthy; continue with `icefield rollout promote {} --on kubernetes`", record.policy.service)
         }
         Phase::Holding => format!("{target} is healthy; waiting for the bake time to elapse"),
         Phase::Switched => format!("switched to {target}; waiting to scale down the old replicas"),

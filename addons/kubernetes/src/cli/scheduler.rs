@@ -12,7 +12,7 @@ use crate::{Kubernetes, controller};
 
 /// Has Icefield place the pods of a Kubernetes cluster
 ///
-/// The bridge is a controller. It chooses the nodes of new pods, and the scheduler of Kubernetes checks and binds them. It also
+/// The Icefield scheduler is a controller. It chooses the nodes of new pods, and the scheduler of Kubernetes checks and binds them. It also
 /// takes the steps of canary and blue/green updates. While it is away, pods are scheduled as usual.
 #[derive(Debug, Args)]
 pub(crate) struct SchedulerArgs {
@@ -25,7 +25,7 @@ pub(crate) struct SchedulerArgs {
 
 #[derive(Debug, Subcommand)]
 enum SchedulerCommand {
-    /// Makes the bridge's objects: two pods, their permissions and a webhook
+    /// Makes the Icefield scheduler's objects: two pods, their permissions and a webhook
     Install {
         /// An image whose entry point is icefield-kubernetes
         #[arg(long, required_unless_present = "address", conflicts_with = "address")]
@@ -37,7 +37,7 @@ enum SchedulerCommand {
         #[arg(long)]
         print: bool,
     },
-    /// Removes the bridge, and frees the pods that wait for it
+    /// Removes the Icefield scheduler, and frees the pods that wait for it
     Uninstall,
     /// Runs one instance, until it gets a signal
     Run {
@@ -58,9 +58,9 @@ enum SchedulerCommand {
 }
 
 fn address(text: &str) -> Result<Location, &'static str> {
-    let (host, port) = text.rsplit_once(':').ok_or("it has no port")?;
-    let host = icefield_spec::Host::new(host).map_err(|_| "it begins with neither a name nor an address")?;
-    Ok(Location::Address(host.to_string(), port.parse().map_err(|_| "its port is no number")?))
+    let (host, port) = text.rsplit_once(':').ok_or("missing port")?;
+    let host = icefield_spec::Host::new(host).map_err(|_| "invalid host name or IP address")?;
+    Ok(Location::Address(host.to_string(), port.parse().map_err(|_| "invalid port")?))
 }
 
 pub(crate) fn run(arguments: &SchedulerArgs) -> Result<u8, CommandError> {
@@ -70,7 +70,7 @@ pub(crate) fn run(arguments: &SchedulerArgs) -> Result<u8, CommandError> {
             SchedulerCommand::Install { image, address, print } => {
                 let location = address.clone().unwrap_or_else(|| Location::Image(image.clone().unwrap_or_default()));
                 let objects = install::objects(&location)
-                    .map_err(|error| CommandError::caused_by("cannot make a certificate", &error))?;
+                    .map_err(|error| CommandError::caused_by("cannot generate a certificate", &error))?;
                 if *print {
                     return output::content(&yaml(&objects));
                 }
@@ -85,11 +85,11 @@ pub(crate) fn run(arguments: &SchedulerArgs) -> Result<u8, CommandError> {
                         format!("; now start `icefield kubernetes scheduler run --listen {listen}` on {host}")
                     }
                 };
-                output::line(&format!("the bridge is installed in the namespace {NAMESPACE}{next}"))
+                output::line(&format!("installed the Icefield scheduler in namespace {NAMESPACE}{next}"))
             }
             SchedulerCommand::Uninstall => {
                 let freed = install::uninstall(&api().await?).await?;
-                output::line(&format!("the bridge is removed; it has freed {}", count(freed as u64, "waiting pod")))
+                output::line(&format!("uninstalled the Icefield scheduler and ungated {}", count(freed as u64, "waiting pod")))
             }
             SchedulerCommand::Run { listen } => {
                 daemon::log_to_stderr();

@@ -105,7 +105,7 @@ impl Cache {
             let mut facts = PodFacts::of(pod)?;
             let owner = facts.owner.as_ref().map(|(_, uid)| uid.clone()).unwrap_or_default();
             match old {
-                // A gate never comes back, so this event is older than the bridge's own update.
+                // A gate never comes back, so this event is older than the Icefield scheduler's own update.
                 Some(old) if facts.is_gated && !old.is_gated => return Some(Arc::clone(old)),
                 Some(old) if facts.is_terminating && !old.is_terminating && facts.node.is_some() => {
                     moves.extend(facts.move_to.take().map(|node| (owner, (node, Instant::now()))));

@@ -18,7 +18,7 @@ pub(super) struct Metrics {
 
 impl Metrics {
     pub(super) fn new() -> Self {
-        let mut registry = Registry::with_prefix("icefield_bridge");
+        let mut registry = Registry::with_prefix("icefield_scheduler");
         let leads = Gauge::default();
         let rounds = Histogram::new(exponential_buckets(0.001, 4.0, 8));
         registry.register("leader", "1 while this instance is the leader", leads.clone());

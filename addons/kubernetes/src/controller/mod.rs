@@ -1,12 +1,12 @@
-//! The bridge: a controller that has Icefield's engine place the pods of a Kubernetes cluster, and that takes the steps of
+//! The Icefield scheduler: a controller that has Icefield's engine place the pods of a Kubernetes cluster, and that takes the steps of
 //! rollouts.
 //!
 //! 1. The webhook gives a new pod a scheduling gate (KEP-3521), but only while some instance leads.
 //! 2. The leader places all gated pods together. One update narrows each pod's node affinity and lifts its gate (KEP-3838).
-//! 3. The scheduler of Kubernetes checks the fit, and binds the pod.
+//! 3. kube-scheduler checks the fit, and binds the pod.
 //!
-//! No pod waits for long because of the bridge. If the leader dies, another instance takes its Lease. If the leader hangs, any
-//! instance lifts gates that are too old. If the scheduler refuses the chosen node, the pod is replaced by one without a choice.
+//! No pod waits for long because of the Icefield scheduler. If the leader dies, another instance takes its Lease. If the leader hangs, any
+//! instance lifts gates that are too old. If kube-scheduler refuses the chosen node, the pod is replaced by one without a choice.
 
 mod cache;
 mod election;
@@ -46,7 +46,7 @@ struct Bridge {
 /// Runs an instance until `end`. `identity` is its name in the Lease.
 ///
 /// # Errors
-/// The bridge is not installed, or its certificate cannot be read.
+/// The Icefield scheduler is not installed, or its certificate cannot be read.
 pub async fn run(
     api: Kubernetes,
     identity: String,
@@ -54,7 +54,7 @@ pub async fn run(
     end: impl Future<Output = ()>,
 ) -> Result<(), ApiError> {
     let tls = webhook::tls(&api).await?;
-    let bridge = Arc::new(Bridge {
+    let scheduler = Arc::new(Bridge {
         api,
         cache: Cache::default(),
         election: Election::new(identity),
@@ -63,12 +63,12 @@ pub async fn run(
     });
     let work = async {
         tokio::join!(
-            webhook::serve(listener, tls, Arc::clone(&bridge)),
-            bridge.cache.watch(&bridge.api, &bridge.metrics),
-            bridge.campaign(),
-            bridge.place(),
-            bridge.repeat(Duration::from_secs(1), async || bridge.advance_rollouts().await),
-            bridge.repeat(Duration::from_secs(5), async || bridge.sweep().await),
+            webhook::serve(listener, tls, Arc::clone(&scheduler)),
+            scheduler.cache.watch(&scheduler.api, &scheduler.metrics),
+            scheduler.campaign(),
+            scheduler.place(),
+            scheduler.repeat(Duration::from_secs(1), async || scheduler.advance_rollouts().await),
+            scheduler.repeat(Duration::from_secs(5), async || scheduler.sweep().await),
         )
     };
     tokio::select! {
@@ -76,8 +76,8 @@ pub async fn run(
         () = end => {}
     }
     // This may be the last instance, after which nobody would lift a gate.
-    if bridge.resign().await {
-        ungate_pods(&bridge.api, 0).await?;
+    if scheduler.resign().await {
+        ungate_pods(&scheduler.api, 0).await?;
     }
     Ok(())
 }

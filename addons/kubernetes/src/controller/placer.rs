@@ -18,7 +18,7 @@ use crate::{ApiError, Kubernetes};
 const BATCH: Duration = Duration::from_millis(25);
 /// The time for which a pod waits for one that it must be near.
 const AFFINITY_TIMEOUT: Duration = Duration::from_secs(3);
-/// The time for which the scheduler may refuse the chosen node. Room may be about to become free.
+/// The time for which kube-scheduler may refuse the chosen node. Room may be about to become free.
 const SCHEDULING_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time for which the pods of a controller get no node after such a refusal.
 const DELEGATION_PERIOD: Duration = Duration::from_secs(300);
@@ -28,7 +28,7 @@ const DELEGATION_PERIOD: Duration = Duration::from_secs(300);
 struct Timers {
     /// The first time at which a gated pod lacked its partner, by UID.
     waiting: HashMap<String, Instant>,
-    /// The first time at which the scheduler refused a pod's node, by UID.
+    /// The first time at which kube-scheduler refused a pod's node, by UID.
     refused: HashMap<String, Instant>,
     /// The last time at which a pod was replaced for that, by the UID of its controller.
     delegated: HashMap<String, Instant>,
@@ -112,7 +112,7 @@ impl Bridge {
         Ok(())
     }
 
-    /// Deletes pods that the scheduler does not bind to their node. Their affinity can never be widened again.
+    /// Deletes pods that kube-scheduler does not bind to their node. Their affinity can never be widened again.
     async fn replace_rejected(&self, snapshot: &Snapshot, timers: &mut Timers) -> Result<(), ApiError> {
         let now = Instant::now();
         let is_emptying =
@@ -177,7 +177,7 @@ async fn remove_gate(
     }
     let patch =
         json!({ "metadata": { "uid": uid, "labels": { GATED: null }, "annotations": annotations }, "spec": spec });
-    let path = format!("{}?fieldManager={MANAGER}-bridge", path(id)?);
+    let path = format!("{}?fieldManager={MANAGER}-scheduler", path(id)?);
     match api.send(Method::PATCH, &path, Some(("application/strategic-merge-patch+json", &patch))).await {
         Err(error) if !error.is(404) => Err(error),
         _ => Ok(()),

@@ -34,7 +34,7 @@ pub(super) async fn tls(api: &Kubernetes) -> Result<Arc<ServerConfig>, ApiError>
         let key = PrivateKeyDer::from_pem_slice(&key?).ok()?;
         ServerConfig::builder().with_no_client_auth().with_single_cert(vec![chain], key).ok()
     });
-    let message = "the bridge has no certificate; run `icefield kubernetes scheduler install` first".into();
+    let message = "webhook certificate not found; run `icefield kubernetes scheduler install` first".into();
     config.map(Arc::new).ok_or(ApiError::Rejected { status: 404, message })
 }
 
@@ -50,16 +50,16 @@ impl Host for Routes {
     }
 }
 
-pub(super) async fn serve(listener: TcpListener, tls: Arc<ServerConfig>, bridge: Arc<Bridge>) {
-    let health = async |State(bridge): State<Arc<Bridge>>| {
-        if bridge.cache.is_complete() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
+pub(super) async fn serve(listener: TcpListener, tls: Arc<ServerConfig>, scheduler: Arc<Bridge>) {
+    let health = async |State(scheduler): State<Arc<Bridge>>| {
+        if scheduler.cache.is_complete() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
     };
-    let metrics = async |State(bridge): State<Arc<Bridge>>| {
-        ([(header::CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")], bridge.metrics.text())
+    let metrics = async |State(scheduler): State<Arc<Bridge>>| {
+        ([(header::CONTENT_TYPE, "application/openmetrics-text; version=1.0.0; charset=utf-8")], scheduler.metrics.text())
     };
     let routes =
         Router::new().route("/gate", post(review)).route("/healthz", get(health)).route("/metrics", get(metrics));
-    let routes = Routes(routes.layer(DefaultBodyLimit::max(MAX_REVIEW)).with_state(bridge));
+    let routes = Routes(routes.layer(DefaultBodyLimit::max(MAX_REVIEW)).with_state(scheduler));
     let limits = Limits {
         connections: 256,
         authentication_timeout: Duration::from_secs(5),
@@ -74,15 +74,15 @@ pub(super) async fn serve(listener: TcpListener, tls: Arc<ServerConfig>, bridge:
         .await;
 }
 
-/// Admits every pod, with a gate if the bridge can place it.
-async fn review(State(bridge): State<Arc<Bridge>>, Json(review): Json<Object>) -> Json<Value> {
+/// Admits every pod, with a gate if the Icefield scheduler can place it.
+async fn review(State(scheduler): State<Arc<Bridge>>, Json(review): Json<Object>) -> Json<Value> {
     let mut response = json!({ "uid": review.text("/request/uid"), "allowed": true });
     if let Some(patch) = gate(&review.0["request"]["object"])
-        && bridge.election.is_led()
+        && scheduler.election.is_led()
     {
         response["patchType"] = "JSONPatch".into();
         response["patch"] = BASE64.encode(patch.to_string().as_bytes()).into();
-        bridge.metrics.gated.inc();
+        scheduler.metrics.gated.inc();
     }
     Json(json!({ "apiVersion": "admission.k8s.io/v1", "kind": "AdmissionReview", "response": response }))
 }

@@ -20,7 +20,7 @@ pub const MAIN: &str = "main";
 pub const NEXT: &str = "next";
 /// The annotation with a [`Record`](super::rollout::Record), and the label of workloads whose rollout is under way.
 pub const ROLLOUT: &str = "icefield.dev/rollout";
-/// The label of pods and namespaces that the bridge places, with the value [`ENGINE`]. Also the name of its scheduling gate,
+/// The label of pods and namespaces that the Icefield scheduler places, with the value [`ENGINE`]. Also the name of its scheduling gate,
 /// and the annotation with [`PlacementHints`](super::PlacementHints).
 pub const PLACEMENT: &str = "icefield.dev/placement";
 /// The value of the label [`PLACEMENT`].

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::pod::PodDraft;
 use super::{Compiler, Object, int, keys, unless_empty};
 
-/// The placement rules that a pod's own fields cannot express. The bridge reads them from [`keys::PLACEMENT`].
+/// The placement rules that a pod's own fields cannot express. The Icefield scheduler reads them from [`keys::PLACEMENT`].
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PlacementHints {

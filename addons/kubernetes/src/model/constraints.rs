@@ -21,7 +21,7 @@ pub(super) struct Constraints {
     pub(super) far: Vec<PodTerm>,
     /// The pods that count for each limit of the skew.
     pub(super) counted: Vec<LabelSelector>,
-    /// The reason why only the scheduler of Kubernetes can tell where the pod fits.
+    /// The reason why only kube-scheduler can tell where the pod fits.
     pub(super) unsupported: Option<&'static str>,
 }
 
@@ -101,7 +101,7 @@ impl Constraints {
             let spread = own.spread(&rule.topology_key);
             if rule.when_unsatisfiable == "DoNotSchedule" {
                 spread.max_skew = u32::try_from(rule.max_skew).ok();
-                // With one node left to it, the scheduler would see a single domain, and refuse the pod.
+                // With one node left to it, kube-scheduler would see a single domain, and refuse the pod.
                 own.unsupported_if(rule.min_domains.is_some(), "it uses minDomains");
                 let mut selector = rule.label_selector.clone().unwrap_or_default();
                 let keys = rule.match_label_keys.iter().flatten().filter_map(|key| labels.get_key_value(key));
@@ -112,7 +112,7 @@ impl Constraints {
                 own.counted.push(selector);
             }
         }
-        // The scheduler spreads the pods of a controller unless they say otherwise, and their authors rely on that.
+        // kube-scheduler spreads the pods of a controller unless they say otherwise, and their authors rely on that.
         if spec.topology_spread_constraints.is_none() && !labels.contains_key(keys::STACK) {
             own.spread(keys::HOSTNAME).weight.get_or_insert(16);
             own.spread(keys::node_label("zone")).weight.get_or_insert(8);
@@ -165,7 +165,7 @@ impl Constraints {
         match terms.map_or(&[][..], |own| &own.node_selector_terms) {
             [] => {}
             [term] => {
-                // Once the gate is lifted, the fields are the bridge's own choice.
+                // Once the gate is lifted, the fields are the Icefield scheduler's own choice.
                 let is_gated = spec.scheduling_gates.as_ref().is_some_and(|gates| !gates.is_empty());
                 self.unsupported_if(is_gated && term.match_fields.is_some(), "it selects nodes by name");
                 for rule in term.match_expressions.iter().flatten() {

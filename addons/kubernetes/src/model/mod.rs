@@ -26,7 +26,7 @@ pub use self::pod::PodFacts;
 use crate::manifests::keys;
 use crate::{ApiError, Kubernetes};
 
-/// The annotation of a pod with the node that the bridge has chosen.
+/// The annotation of a pod with the node that the Icefield scheduler has chosen.
 pub(crate) const CHOSEN_NODE: &str = "icefield.dev/node";
 /// The annotation of a pod with the reason for that choice, or for leaving it to Kubernetes.
 pub(crate) const REASON: &str = "icefield.dev/reason";
@@ -52,7 +52,7 @@ pub struct Snapshot {
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Decision {
     pub(crate) pod: Arc<PodFacts>,
-    /// The node; `None` leaves the pod to the scheduler of Kubernetes.
+    /// The node; `None` leaves the pod to kube-scheduler.
     pub(crate) node: Option<String>,
     pub(crate) reason: String,
     /// True if a pod that it must be near may still appear.
@@ -266,8 +266,8 @@ impl Snapshot {
 
     /// Returns the reason why the engine must not choose a pod's node.
     ///
-    /// The scheduler does not notice a broken limit of the skew: it compares only the domains that the pod's affinity admits,
-    /// and then that is one. So the engine must count exactly the pods that the scheduler would.
+    /// kube-scheduler does not notice a broken limit of the skew: it compares only the domains that the pod's affinity admits,
+    /// and then that is one. So the engine must count exactly the pods that kube-scheduler would.
     fn obstacle(&self, pod: &PodFacts) -> Option<&'static str> {
         let differs = |selector| {
             let mut others =
@@ -279,7 +279,7 @@ impl Snapshot {
         pod.constraints.unsupported.or_else(is_mixed)
     }
 
-    /// Places the gated pods together. The decisions are in the order in which the scheduler should see the pods.
+    /// Places the gated pods together. The decisions are in the order in which kube-scheduler should see the pods.
     pub(crate) fn decide(&self) -> Vec<Decision> {
         let is_waiting = |pod: &PodFacts| pod.is_gated && !pod.is_terminating;
         let waiting = self.pods.iter().filter(|pod| is_waiting(pod));
@@ -351,7 +351,7 @@ impl Snapshot {
         explained.collect()
     }
 
-    /// Searches for a better layout of the pods that the bridge has placed or could have.
+    /// Searches for a better layout of the pods that the Icefield scheduler has placed or could have.
     pub fn improve(&self, is_in_scope: &dyn Fn(&PodFacts) -> bool, effort: &Effort<'_>) -> (Improvement, Vec<Move>) {
         let unsupported: BTreeSet<&str> =
             self.pods.iter().filter(|pod| self.obstacle(pod).is_some()).map(|pod| pod.uid.as_str()).collect();

@@ -26,12 +26,12 @@ pub struct PodFacts {
     pub(crate) chosen: Option<String>,
     /// The node that a rebalancing wants its replacement on.
     pub(crate) move_to: Option<String>,
-    /// The reason that the bridge gave for its node.
+    /// The reason that the Icefield scheduler gave for its node.
     pub reason: Option<String>,
-    /// True while it has the bridge's scheduling gate.
+    /// True while it has the Icefield scheduler's scheduling gate.
     pub(crate) is_gated: bool,
     pub(crate) is_terminating: bool,
-    /// True if the scheduler has found no node, and preempts nothing to make room.
+    /// True if kube-scheduler has found no node, and preempts nothing to make room.
     pub(crate) is_unschedulable: bool,
     /// Its own affinity, which narrowing must keep.
     pub(crate) node_affinity: Option<NodeAffinity>,
@@ -61,7 +61,7 @@ fn merge(into: &mut Amounts, from: &Amounts, combine: fn(u64, u64) -> u64) {
     }
 }
 
-/// Adds up the requests as the scheduler does (KEP-753): sidecars run beside all that starts after them, and other init
+/// Adds up the requests as kube-scheduler does (KEP-753): sidecars run beside all that starts after them, and other init
 /// containers alone.
 fn requests(spec: &PodSpec) -> Amounts {
     let of = |container: &Container| amounts(container.resources.as_ref().and_then(|own| own.requests.as_ref()));

@@ -207,7 +207,7 @@ impl Lowering<'_> {
             self.file.inputs.get(&*name.text).ok_or_else(|| name.error("an `input` must be at the top level"))?;
         let is_real = declaration.kind.is_any(&["float", "angle"]);
         if !is_real && value.fract() != 0.0 {
-            return Err(name.error(format!("the input `{}` takes a whole number, not {value}", name.text)));
+            return Err(name.error(format!("the input `{}` takes an integer, not {value}", name.text)));
         }
         declaration.value = Some(name.quote(&if is_real { format!("{value:?}") } else { format!("{value}") }, &[]));
         declaration.modifier = (!declaration.kind.is("bit")).then(|| name.with("const"));

@@ -135,7 +135,7 @@ impl<'c, 'v> Arg<'c, 'v> {
     /// Reads a whole number from `least` to `most`. `T` must be able to hold both.
     pub(crate) fn integer<T: TryFrom<i64>>(&self, least: i64, most: i64) -> Option<T> {
         if self.value.get_type() != "int" {
-            return self.mismatch("a whole number", self.without_quotes());
+            return self.mismatch("an integer", self.without_quotes());
         }
         let number = i64::unpack_value(self.value).ok().flatten();
         let bound = match number {
@@ -208,7 +208,7 @@ impl<'c, 'v> Arg<'c, 'v> {
 
     /// Reads an amount of a resource: a whole number, or bytes as text.
     pub(crate) fn amount(&self) -> Option<Amount> {
-        let wanted = "a whole number, or bytes like \"10GiB\"";
+        let wanted = "an integer, or bytes like \"10GiB\"";
         if self.value.get_type() == "int" {
             return self.integer(0, Amount::MAX as i64).map(Amount::Count);
         }
@@ -216,12 +216,12 @@ impl<'c, 'v> Arg<'c, 'v> {
             return self.mismatch(wanted, self.without_quotes());
         }
         let parse =
-            |text: &str| text.parse().map_err(|error: InvalidQuantity| error.with_kind("an amount of a resource"));
+            |text: &str| text.parse().map_err(|error: InvalidQuantity| error.with_kind("a resource quantity"));
         self.quantity(parse, Bytes::from_number, wanted).map(Amount::Bytes)
     }
 
     pub(crate) fn millis(&self) -> Option<Millis> {
-        self.quantity(str::parse, Millis::from_number, "a length of time like \"2s\" or \"500ms\"")
+        self.quantity(str::parse, Millis::from_number, "a duration like \"2s\" or \"500ms\"")
     }
 
     pub(crate) fn nanos(&self) -> Option<Nanos> {
@@ -229,7 +229,7 @@ impl<'c, 'v> Arg<'c, 'v> {
             Some(text) => {
                 text.parse().map_err(|error: InvalidQuantity| self.reject::<()>(error.to_string(), None)).ok()
             }
-            None => self.mismatch("a length of time like \"2ms\" or \"50us\"", None),
+            None => self.mismatch("a duration like \"2ms\" or \"50us\"", None),
         }
     }
 
@@ -384,7 +384,7 @@ fn describe(value: Value<'_>) -> String {
     match value.get_type() {
         "NoneType" => "None".into(),
         "string" => "text".into(),
-        "int" => "a whole number".into(),
+        "int" => "an integer".into(),
         "float" if number(value).is_some_and(|number| !number.is_finite()) => format!("{value}, which is not a number"),
         "float" => "a float".into(),
         "bool" => value.to_str(),

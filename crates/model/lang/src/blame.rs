@@ -25,12 +25,7 @@ pub(crate) fn blame(declarations: &Declarations, problem: &Problem) -> Option<Re
         steps.push(key_or_value(field, key, problem));
     }
     let component_sites = origin.component_sites.iter().filter(|(parameter, _)| *parameter == field);
-    // The spec's `interval` is the language's `every`.
-    let message = match problem.message.strip_prefix("interval ") {
-        Some(rest) => format!("every = {rest}"),
-        None => problem.message.clone(),
-    };
-    let mut report = Report::new(Location { site: Rc::clone(&origin.site), steps }, message);
+    let mut report = Report::new(Location { site: Rc::clone(&origin.site), steps }, problem.message.clone());
     report.help = help(problem).or_else(|| problem.help.clone());
     report.related = problem.other.as_ref().and_then(|path| {
         let ProblemSource { kind, origin, field, key } = problem_source(declarations, path)?;
@@ -148,7 +143,7 @@ fn key_or_value(field: &str, key: &str, problem: &Problem) -> Step {
     {
         return Step::Item(at);
     }
-    let about_key = problem.message.contains("is not the name of") || problem.message.contains("is given by");
+    let about_key = problem.message.contains("invalid variable name") || problem.message.contains("is reserved by");
     if field == "env" && about_key { Step::Key(key.to_owned()) } else { Step::Value(key.to_owned()) }
 }
 

@@ -187,7 +187,7 @@ impl Declarations {
             let message = format!("duplicate {} {:?}", kind.word(), full.as_str());
             let mut report = Report::new(call.location(step.clone()), message).label("declared a second time");
             report.related = Some(("first declared here".into(), Location::at(&first.site, step)));
-            call.session.report(report.help("give one of them another name".to_owned()));
+            call.session.report(report.help("rename one of them".to_owned()));
             return;
         }
         self.origins.insert((kind, full.clone()), Origin::take(call));
@@ -235,9 +235,9 @@ impl Declarations {
     /// Sets the placement policy. Reports a second call.
     pub(crate) fn set_policy(&mut self, call: &mut Call<'_, '_>, policy: Policy) {
         if let Some(first) = &self.policy {
-            let mut report = Report::new(Location::callee(&call.site), "placement() was called already");
+            let mut report = Report::new(Location::callee(&call.site), "placement() was already called");
             report.related = Some(("the first call is here".into(), Location::callee(&first.site)));
-            call.session.report(report.help("put all of it into one call".to_owned()));
+            call.session.report(report.help("merge the calls".to_owned()));
             return;
         }
         self.policy = Some(Origin::take(call));

@@ -95,7 +95,7 @@ fn reword(text: &str) -> Diagnostic {
     if text.starts_with("Error unpacking value") {
         let wanted = text.rsplit("of type `").next().unwrap_or_default().trim_end_matches('`');
         return Diagnostic::error(match wanted {
-            "int" => "an argument must be a whole number, at most 2147483647".to_owned(),
+            "int" => "an argument must be an integer, at most 2147483647".to_owned(),
             other => format!("an argument must be of type {other}"),
         });
     }

@@ -36,8 +36,8 @@ impl DeclaredInfrastructure {
         self.is_network_broken |= part.is_none() || !call.broken.is_empty();
         let place = Location::callee(&call.site);
         if part.is_some_and(|part| self.network_origins.insert(part, place.clone()).is_some()) {
-            let report = Report::new(place, "tsn() was called already");
-            call.session.report(report.help("put all of it into one call".to_owned()));
+            let report = Report::new(place, "tsn() was already called");
+            call.session.report(report.help("merge the calls".to_owned()));
         }
     }
 

@@ -34,7 +34,7 @@ impl Generation {
     }
 
     /// Removes the units that `known` names; see [`Self::known_units`].
-    pub fn leave_out(&mut self, known: &str) {
+    pub fn omit_known_units(&mut self, known: &str) {
         let known: BTreeSet<&str> = known.split(',').collect();
         self.config.units.retain(|revision, _| !known.contains(revision.short().as_str()));
     }

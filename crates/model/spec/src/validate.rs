@@ -115,12 +115,12 @@ impl<'a> Check<'a> {
         }
         if spec.node_count() > Spec::MAX_NODES {
             let count = spec.node_count();
-            self.report("pools", format!("{count} nodes are declared; at most {} may be", Spec::MAX_NODES));
+            self.report("pools", format!("{count} nodes are declared; the limit is {}", Spec::MAX_NODES));
         }
         let count = spec.replica_count();
         let most = spec.max_replicas();
         if count > most {
-            self.report("services", format!("{count} replicas are declared; at most {most} may be"));
+            self.report("services", format!("{count} replicas are declared; the limit is {most}"));
         }
         spec.bases.iter().for_each(|(name, base)| self.base(name, base));
         self.machines();

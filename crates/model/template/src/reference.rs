@@ -53,7 +53,7 @@ fn check_endpoints(references: &[Reference]) -> Result<(), TemplateError> {
         let other = format!("{service}/{port}");
         if services.contains(other.as_str()) {
             let message = format!("\"endpoints.{service}.{port}\" would be a port and also the service {other}");
-            return Err(TemplateError { message, help: Some("give one of them another name".into()), line: None });
+            return Err(TemplateError { message, help: Some("rename one of them".into()), line: None });
         }
     }
     Ok(())

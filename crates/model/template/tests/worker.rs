@@ -38,10 +38,10 @@ const TESTS: [(&str, fn()); 9] = [
     ("all_templates_of_a_replica_are_rendered", all_templates_of_a_replica_are_rendered),
     ("a_text_that_doubles", a_text_that_doubles),
     ("steps_that_take_long", steps_that_take_long),
-    ("what_fails_tells_no_secret", failures_never_leak_secrets),
+    ("failures_never_leak_secrets", failures_never_leak_secrets),
     ("a_spec_is_checked_with_its_templates", a_spec_is_checked_with_its_templates),
     ("a_spec_without_templates_needs_no_process", a_spec_without_templates_needs_no_process),
-    ("long_questions_and_answers_cross", large_requests_and_responses_are_transferred),
+    ("large_requests_and_responses_are_transferred", large_requests_and_responses_are_transferred),
     ("the_kernel_sets_the_limits", the_kernel_sets_the_limits),
 ];
 

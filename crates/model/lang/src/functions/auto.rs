@@ -30,7 +30,7 @@ pub(crate) struct Auto {
 pub(crate) static AUTO: Function = Function {
     doc: FunctionDoc {
         name: "auto",
-        summary: "A number of replicas that follows the load, or their cpu or memory that follows their use. `icefield service forecast` and \
+        summary: "Autoscaling: horizontal when used for replicas, vertical when used for cpu or memory. `icefield service forecast` and \
                   `icefield status` show what the cluster expects, and why it acts.",
         parameters: &[
             optional("min", "2", "None", "The minimum. Defaults to 1 replica, \"10m\" of cpu, or \"64MiB\" of memory."),
@@ -103,7 +103,7 @@ fn auto(arg: &Arg<'_, '_>, wanted: &str) -> Option<Auto> {
 
 /// Reads `auto()` as a number of replicas.
 pub(super) fn replicas(arg: &Arg<'_, '_>) -> Option<Autoscale> {
-    let auto = auto(arg, "a whole number")?;
+    let auto = auto(arg, "an integer")?;
     let number = |name: &str, text: &str| {
         let number = text.parse().ok().filter(|number| (1..=Service::MAX_REPLICAS).contains(number));
         let refusal = format!("{name} of auto() must be a number of replicas from 1 to {}", Service::MAX_REPLICAS);
@@ -135,7 +135,7 @@ where
     let auto = auto(arg, "an amount")?;
     if auto.target.is_some() || auto.scale_down_delay.is_some() || auto.learn.is_some() {
         return arg
-            .reject("target, scale_down_delay and learn of auto() only apply to replicas", "leave them out here".to_owned());
+            .reject("target, scale_down_delay and learn of auto() only apply to replicas", "remove them here".to_owned());
     }
     let read = |name: &str, text: &Option<String>| match text.as_deref().map(T::from_str).transpose() {
         Ok(amount) => Some(amount),

@@ -108,7 +108,7 @@ pub(crate) static ARCHIVE: Function = Function {
     doc: FunctionDoc {
         name: "archive",
         summary: "An image for container() in a file, as `podman save`, `docker save` or Nix's `dockerTools` write it.",
-        parameters: &[positional("path", "\"app.tar\"", "The file, relative to the file that calls this.")],
+        parameters: &[positional("path", "\"app.tar\"", "The file, relative to the calling file.")],
         example: "container(archive(\"app.tar\"))",
     },
     call: |call| {
@@ -146,13 +146,13 @@ fn container(call: &mut Call<'_, '_>) -> Option<Box<Container>> {
     let tmpfs = call.field_or("tmpfs", Vec::new(), |arg| arg.items(|item| item.text()));
     let devices = call.field_or("devices", Vec::new(), |arg| arg.items(|item| item.text()));
     let init = call.field_or("init", false, |arg| arg.flag());
-    let credentials = call.field("credentials", |arg| arg.component("made by secret()", super::secret::secret));
+    let credentials = call.field("credentials", |arg| arg.component("a call to secret()", super::secret::secret));
     let is_vm = call.field_or("isolation", false, |arg| arg.choice(&[("namespaces", false), ("vm", true)]));
     let mut vm = vm_settings(call);
     vm.snapshot = call.field_or("snapshot", false, |arg| arg.flag());
     if !is_vm && vm != VmSettings::default() && call.broken.is_empty() {
         for name in ["vmm", "vcpus", "boot_timeout", "snapshot"] {
-            let help = "add isolation = \"vm\", or leave it out";
+            let help = "add isolation = \"vm\", or remove it";
             call.field(name, |arg| arg.reject::<()>(format!("{name} only applies to VMs"), help.to_owned()));
         }
     }
@@ -181,7 +181,7 @@ fn image(arg: &Arg<'_, '_>) -> Option<(Image, Vec<String>)> {
     if let Some(name) = arg.value().unpack_str() {
         return Some((Image::Registry(name.to_owned()), Vec::new()));
     }
-    arg.component("the name of an image, or made by archive(), dockerfile() or nix()", |component| match component {
+    arg.component("the name of an image, or archive(), dockerfile() or nix()", |component| match component {
         Component::Image(image) => Some((image, Vec::new())),
         Component::Run(Run::Nix { package, command, .. }) => Some((Image::Nix { nix: package }, command)),
         _ => None,
@@ -199,7 +199,7 @@ fn mount(target: &str, arg: &Arg<'_, '_>) -> Option<ContainerMount> {
         }
         Some(_) => arg.name().map(|volume| ContainerMount::Volume { volume }),
         None => {
-            arg.component("the name of a volume, or made by directory(), fetch() or node_path()", |made| match made {
+            arg.component("the name of a volume, or directory(), fetch() or node_path()", |made| match made {
                 Component::Package(package) => Some(ContainerMount::Package { package }),
                 Component::Mount(mount) => Some(mount),
                 _ => None,

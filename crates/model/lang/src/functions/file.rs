@@ -75,7 +75,7 @@ pub(crate) static TEXT_FILE: Function = Function {
     doc: FunctionDoc {
         name: "text_file",
         summary: "Reads a project file as a string.",
-        parameters: &[positional("path", "\"nginx.conf.j2\"", "The file, relative to the file that calls this.")],
+        parameters: &[positional("path", "\"nginx.conf.j2\"", "The file, relative to the calling file.")],
         example: "template(text_file(\"nginx.conf.j2\"))",
     },
     call: |call| match read_file(call) {
@@ -135,7 +135,7 @@ fn reload(arg: &Arg<'_, '_>) -> Option<Reload> {
     })?;
     let Some((signal, to)) = signal else { return Some(Reload::Restart) };
     if to == Some(StopTarget::All) {
-        return arg.reject("reload signals always go to the main process", "leave out \"to\"".to_owned());
+        return arg.reject("reload signals always go to the main process", "remove \"to\"".to_owned());
     }
     let signal = match signal {
         StopSignal::Hup => ReloadSignal::Hup,
@@ -154,7 +154,7 @@ fn reload(arg: &Arg<'_, '_>) -> Option<Reload> {
 pub(super) fn files(arg: &Arg<'_, '_>) -> Option<BTreeMap<String, ConfigFile>> {
     let mut files = BTreeMap::new();
     let all = arg.items(|item| {
-        let (path, file) = item.component("made by file()", |component| match component {
+        let (path, file) = item.component("a call to file()", |component| match component {
             Component::File(path, file) => Some((path, *file)),
             _ => None,
         })?;
@@ -162,7 +162,7 @@ pub(super) fn files(arg: &Arg<'_, '_>) -> Option<BTreeMap<String, ConfigFile>> {
     })?;
     for (path, file) in all {
         if files.insert(path.clone(), file).is_some() {
-            return arg.reject(format!("duplicate file {path:?}"), "leave out one of them".to_owned());
+            return arg.reject(format!("duplicate file {path:?}"), "remove one of them".to_owned());
         }
     }
     Some(files)

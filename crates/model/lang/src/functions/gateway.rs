@@ -168,7 +168,7 @@ fn routes_and_ports(call: &mut Call<'_, '_>) -> (Gateway, BTreeMap<Name, Port>) 
 
 fn routes(arg: &Arg<'_, '_>) -> Option<Vec<AnyRoute>> {
     let routes = arg.items(|item| {
-        item.component("made by route()", |component| match component {
+        item.component("a call to route()", |component| match component {
             Component::Route(route) => Some(route),
             _ => None,
         })
@@ -197,10 +197,10 @@ fn tls(arg: &Arg<'_, '_>) -> Option<GatewayTls> {
         return arg.choice(&[("self-signed", ())]).map(|()| GatewayTls::SelfSigned {});
     }
     if arg.is_list() {
-        let secrets = arg.items(|item| item.component("made by secret()", super::secret::secret))?;
+        let secrets = arg.items(|item| item.component("a call to secret()", super::secret::secret))?;
         return Some(GatewayTls::Secrets { secrets });
     }
-    arg.component("made by acme() or secret(), or \"self-signed\"", |component| match component {
+    arg.component("a call to acme() or secret(), or \"self-signed\"", |component| match component {
         Component::Acme(acme) => Some(GatewayTls::Acme(acme)),
         Component::Secret(secret) => Some(GatewayTls::Secrets { secrets: vec![secret] }),
         _ => None,

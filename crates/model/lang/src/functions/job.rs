@@ -115,7 +115,7 @@ fn job(call: &mut Call<'_, '_>) -> Job {
     if let Some(named) = named.first() {
         let message =
             format!("job volumes cannot be named, but volume {:?} has a name", named.volume.as_str());
-        reject_name(call, message, "leave out the name".to_owned());
+        reject_name(call, message, "remove the name".to_owned());
     }
     Job {
         namespace: steering::namespace(call),
@@ -134,7 +134,7 @@ fn schedule(arg: &Arg<'_, '_>) -> Option<Schedule> {
     if let Some(pattern) = arg.value().unpack_str() {
         return arg.reject("\"schedule\" must be a call to cron()", format!("write cron({pattern:?})"));
     }
-    arg.component("made by cron()", |component| match component {
+    arg.component("a call to cron()", |component| match component {
         Component::Schedule(schedule) => Some(schedule),
         _ => None,
     })

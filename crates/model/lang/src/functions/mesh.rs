@@ -85,8 +85,8 @@ pub(crate) static MESH: Function = Function {
         };
         let mut declarations = call.session.declarations.borrow_mut();
         if declarations.spec.mesh.replace(Box::new(mesh)).is_some() {
-            let report = Report::new(Location::callee(&call.site), "mesh() was called already");
-            call.session.report(report.help("put all of it into one call".to_owned()));
+            let report = Report::new(Location::callee(&call.site), "mesh() was already called");
+            call.session.report(report.help("merge the calls".to_owned()));
         } else {
             declarations.insert(call, name, Declared::Service(Box::new(proxy)));
         }
@@ -166,7 +166,7 @@ pub(crate) fn complete_mesh(session: &Session<'_>) {
 /// Reads a list of texts. An empty one would look as if it allowed nothing.
 fn non_empty_strings(arg: &Arg<'_, '_>) -> Option<Vec<String>> {
     match arg.items(|item| item.text())? {
-        texts if texts.is_empty() => arg.reject("the list is empty", "leave it out to allow all".to_owned()),
+        texts if texts.is_empty() => arg.reject("the list is empty", "remove it to allow all".to_owned()),
         texts => Some(texts),
     }
 }

@@ -95,7 +95,7 @@ fn boot_file(arg: &Arg<'_, '_>, from: &str) -> Option<Package> {
     if arg.value().unpack_str().is_some() {
         return relative_file(arg, from).map(|path| Package::File { path });
     }
-    arg.component("the path of a file, or made by directory() or fetch()", |component| match component {
+    arg.component("the path of a file, or directory() or fetch()", |component| match component {
         Component::Package(package) => Some(package),
         _ => None,
     })

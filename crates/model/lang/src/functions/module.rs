@@ -12,7 +12,7 @@ pub(crate) static NIX_FILE: Function = Function {
         name: "nix_file",
         summary: "A Nix file: a NixOS module, or the source of a program for nix().",
         parameters: &[
-            positional("path", "\"base.nix\"", "The file, relative to the file that calls this."),
+            positional("path", "\"base.nix\"", "The file, relative to the calling file."),
             optional("attribute", "\"web\"", "None", "For nix(): the attribute with the package."),
         ],
         example: "nix_file(\"base.nix\")",
@@ -96,5 +96,5 @@ pub(super) fn nix_module(arg: &Arg<'_, '_>) -> Option<NixModule> {
     if code.attribute.is_empty() {
         return Some(code.module);
     }
-    arg.reject("attribute is not supported for NixOS modules", "leave out attribute".to_owned())
+    arg.reject("attribute is not supported for NixOS modules", "remove attribute".to_owned())
 }

@@ -63,7 +63,7 @@ pub(crate) static NAMESPACE: Function = Function {
 };
 
 fn network_volume(arg: &Arg<'_, '_>) -> Option<VolumeSource> {
-    arg.component("made by nfs() or rbd()", |component| match component {
+    arg.component("a call to nfs() or rbd()", |component| match component {
         Component::Volume(volume, _) if !volume.source.is_host() => Some(volume.source),
         _ => None,
     })

@@ -26,7 +26,7 @@ pub(super) const DEADLINE: ParameterDoc = optional(
     "deadline",
     "\"50ms\"",
     "None",
-    "The time within which answers are due; `icefield service slo` shows how many are in time.",
+    "The response deadline; `icefield service slo` shows how many requests meet it.",
 );
 pub(super) const DEADLINE_FROM: ParameterDoc = optional(
     "deadline_from",
@@ -88,7 +88,7 @@ pub(crate) fn attach_objectives(session: &Session<'_>) {
     let declarations = &mut *session.declarations.borrow_mut();
     // More than the limit is refused anyway, and each one takes a look at all services.
     for UnresolvedObjective { name, service, place, objective } in
-        std::mem::take(&mut declarations.objectives).into_iter().take(Objective::MOST + 1)
+        std::mem::take(&mut declarations.objectives).into_iter().take(Objective::MAX_TOTAL + 1)
     {
         let Some(full) = find_in_file(session, declarations, &service, &place) else { continue };
         let own = declarations.spec.services.get_mut(&full);

@@ -15,7 +15,7 @@ pub(crate) static DIRECTORY: Function = Function {
             positional(
                 "path",
                 "\"app\"",
-                "The directory, relative to the file that calls this; \".\" is the one of that file.",
+                "The directory, relative to the calling file; \".\" is the one of that file.",
             ),
             optional(
                 "exclude",
@@ -74,7 +74,7 @@ pub(super) fn package(arg: &Arg<'_, '_>) -> Option<Package> {
         let function = if path.contains("://") { "fetch" } else { "directory" };
         return arg.reject("a package must be a call to directory() or fetch()", format!("write {function}({path:?})"));
     }
-    arg.component("made by directory() or fetch()", |component| match component {
+    arg.component("a call to directory() or fetch()", |component| match component {
         Component::Package(package) => Some(package),
         _ => None,
     })

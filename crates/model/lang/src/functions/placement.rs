@@ -42,8 +42,7 @@ pub(crate) static PLACEMENT: Function = Function {
                 "rebalance",
                 "\"1h\"",
                 "None",
-                "The time after which the cluster makes a plan of moves and reservations as `icefield cluster rebalance` does, and \
-                 carries it out.",
+                "The interval of automatic rebalancing, which plans and applies moves and reservations like `icefield cluster rebalance`.",
             ),
             optional(
                 "min_gain",
@@ -118,7 +117,7 @@ fn weight(arg: &Arg<'_, '_>) -> Option<u32> {
 }
 
 fn balance(arg: &Arg<'_, '_>) -> Option<Balance> {
-    arg.component("made by balance(\"cpu\", \"memory\", \"2GiB\")", |component| match component {
+    arg.component("a call to balance(\"cpu\", \"memory\", \"2GiB\")", |component| match component {
         Component::Balance(balance) => Some(balance),
         _ => None,
     })

@@ -74,7 +74,7 @@ pub(crate) static PROCESS: Function = Function {
 
 /// Reads the argument `process` of a service or a job.
 pub(super) fn process(arg: &Arg<'_, '_>) -> Option<ProcessSettings> {
-    arg.component("made by process()", |component| match component {
+    arg.component("a call to process()", |component| match component {
         Component::Process(settings) => Some(*settings),
         _ => None,
     })
@@ -125,7 +125,7 @@ fn limit(resource: LimitedResource, arg: &Arg<'_, '_>) -> Option<Limit> {
     match arg.value().unpack_str() {
         Some(Limit::UNLIMITED) => Some(Limit::Unlimited),
         Some(_) if resource.is_size() => arg.size().map(|size| Limit::AtMost(size.get())),
-        Some(_) => arg.mismatch("a whole number or \"unlimited\"", None),
+        Some(_) => arg.mismatch("an integer or \"unlimited\"", None),
         None => arg.integer(0, i64::MAX).map(Limit::AtMost),
     }
 }
@@ -138,7 +138,7 @@ fn capability(arg: &Arg<'_, '_>) -> Option<Capability> {
     let word = capitals.strip_prefix("CAP_").unwrap_or(&capitals);
     let help = match nearest(word, Capability::all().map(Capability::name)) {
         Some(near) => format!("did you mean {near:?}?"),
-        None => "`man 7 capabilities` lists them; leave out the prefix CAP_".to_owned(),
+        None => "`man 7 capabilities` lists them; remove the prefix CAP_".to_owned(),
     };
     arg.reject(error.to_string(), help)
 }

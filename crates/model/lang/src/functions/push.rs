@@ -63,8 +63,8 @@ pub(crate) static PUSH: Function = Function {
             vm_ports: call.field_or("vm_ports", usual.vm_ports, published),
         };
         if call.session.declarations.borrow_mut().spec.push.replace(Box::new(policy)).is_some() {
-            let report = Report::new(Location::callee(&call.site), "push() was called already");
-            call.session.report(report.help("put all of it into one call".to_owned()));
+            let report = Report::new(Location::callee(&call.site), "push() was already called");
+            call.session.report(report.help("merge the calls".to_owned()));
         }
         Outcome::Nothing
     },

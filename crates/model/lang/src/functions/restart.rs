@@ -18,7 +18,7 @@ pub(crate) static RESTART: Function = Function {
                 "The backoff before a restart. It doubles with each failure in a row. By default, a replica that has worked is \
                  restarted at once after its first failure.",
             ),
-            optional("max_backoff", "\"1m\"", "\"30s\"", "The longest backoff."),
+            optional("max_backoff", "\"1m\"", "\"30s\"", "The maximum backoff."),
             optional(
                 "attempts",
                 "5",
@@ -46,11 +46,11 @@ pub(crate) static RESTART: Function = Function {
 pub(super) fn restart(arg: &Arg<'_, '_>) -> Option<RestartPolicy> {
     match arg.value().unpack_str() {
         Some("on-failure" | "unless-stopped" | "no") => arg.reject(
-            "\"restart\" must be \"always\", \"never\" or made by restart()",
+            "\"restart\" must be \"always\", \"never\" or restart()",
             "use job() for a workload that runs to completion and is only retried on failure".to_owned(),
         ),
         Some(_) => arg.choice(&[("always", RestartPolicy::default()), ("never", RestartPolicy::NEVER)]),
-        None => arg.component("\"always\", \"never\" or made by restart()", |component| match component {
+        None => arg.component("\"always\", \"never\" or restart()", |component| match component {
             Component::Restart(policy) => Some(policy),
             _ => None,
         }),

@@ -134,7 +134,7 @@ pub(crate) static BASIC_AUTH: Function = Function {
         example: "route(\"shop.example.com/admin/*\", to = \"web\", auth = basic_auth(secret(\"staff\")))",
     },
     call: |call| {
-        let secret = call.field("users", |arg| arg.component("made by secret()", secret));
+        let secret = call.field("users", |arg| arg.component("a call to secret()", secret));
         Outcome::component(secret.map(|secret| Component::Auth(RouteAuth::Basic { secret })))
     },
 };
@@ -202,14 +202,14 @@ fn with_options(call: &mut Call<'_, '_>, route: Route) -> Route {
         timeout: call.field("timeout", |arg| arg.millis()),
         rate_limit: call.field("rate_limit", rate),
         auth: call.field("auth", |arg| {
-            arg.component("made by basic_auth() or forward_auth()", |component| match component {
+            arg.component("a call to basic_auth() or forward_auth()", |component| match component {
                 Component::Auth(auth) => Some(auth),
                 _ => None,
             })
         }),
         compress: call.field_or("compress", false, |arg| arg.flag()),
         fallback: call.field("fallback", |arg| {
-            arg.component("made by page()", |component| match component {
+            arg.component("a call to page()", |component| match component {
                 Component::Response(RouteAction::Page(page)) => Some(page),
                 _ => None,
             })
@@ -256,7 +256,7 @@ pub(super) fn ranges(arg: &Arg<'_, '_>) -> Option<Vec<IpRange>> {
         let text = item.text()?;
         if text.to_ascii_lowercase().starts_with("::ffff:") {
             return item
-                .reject("IPv4-mapped addresses never match; use the IPv4 address", "leave out \"::ffff:\"".to_owned());
+                .reject("IPv4-mapped addresses never match; use the IPv4 address", "remove \"::ffff:\"".to_owned());
         }
         let range = text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(IpRange::from));
         range.or_else(|| item.reject("expected an IP address or a CIDR like \"10.0.0.0/8\"", None))

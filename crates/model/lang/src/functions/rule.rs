@@ -132,14 +132,14 @@ pub(super) fn rules(call: &mut Call<'_, '_>) -> Rules {
 }
 
 fn prefer(arg: &Arg<'_, '_>) -> Option<Prefer> {
-    arg.component("made by prefer(\"label\", \"value\")", |component| match component {
+    arg.component("a call to prefer(\"label\", \"value\")", |component| match component {
         Component::Prefer(prefer) => Some(prefer),
         _ => None,
     })
 }
 
 fn spread(arg: &Arg<'_, '_>) -> Option<Spread> {
-    arg.component("made by spread(\"label\")", |component| match component {
+    arg.component("a call to spread(\"label\")", |component| match component {
         Component::Spread(spread) => Some(spread),
         _ => None,
     })
@@ -154,7 +154,7 @@ fn affinity(arg: &Arg<'_, '_>) -> Option<Affinity> {
     if arg.value().unpack_str().is_some() {
         return arg.service_name().map(|service| Affinity { service, label: Affinity::same_node() });
     }
-    arg.component("the name of a service, or made by near(\"service\", \"label\")", |component| match component {
+    arg.component("the name of a service, or near(\"service\", \"label\")", |component| match component {
         Component::Affinity(affinity) => Some(affinity),
         _ => None,
     })

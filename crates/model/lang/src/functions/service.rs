@@ -161,7 +161,7 @@ fn replicas(call: &mut Call<'_, '_>, daemon: bool) -> (u32, Option<Autoscale>) {
     if given.is_some() {
         let step = call.step("replicas");
         let message = "a daemon runs once on every eligible node, so it cannot set replicas";
-        call.session.report(Report::new(call.location(step), message).help("leave out one of the two".to_owned()));
+        call.session.report(Report::new(call.location(step), message).help("remove one of the two".to_owned()));
     }
     (0, None)
 }
@@ -180,7 +180,7 @@ fn update_of(call: &mut Call<'_, '_>, unit: &Unit) -> Update {
             "the update's deadline ({}) is shorter than the health check's grace ({grace}), so a slow start would fail",
             update.deadline
         );
-        let help = "leave out deadline, which then follows from grace, or make it longer than grace".to_owned();
+        let help = "remove deadline, which then follows from grace, or make it longer than grace".to_owned();
         call.session.report(Report::new(call.location(call.step("update")), message).help(help));
     }
     update
@@ -188,7 +188,7 @@ fn update_of(call: &mut Call<'_, '_>, unit: &Unit) -> Update {
 
 /// Reads an update strategy. The second value is true if its deadline was declared.
 pub(super) fn update(arg: &Arg<'_, '_>) -> Option<(Update, bool)> {
-    arg.component("made by rolling(), canary() or blue_green()", |component| match component {
+    arg.component("a call to rolling(), canary() or blue_green()", |component| match component {
         Component::Update { update, has_deadline } => Some((update, has_deadline)),
         _ => None,
     })

@@ -39,7 +39,7 @@ pub(super) fn namespace(call: &mut Call<'_, '_>) -> Option<Name> {
         name => {
             let message =
                 format!("stack {} is restricted to namespace {} and cannot use {name}", team.stack, team.namespace);
-            arg.reject(message, "leave out the namespace".to_owned())
+            arg.reject(message, "remove the namespace".to_owned())
         }
     });
     Some(team.namespace.clone())

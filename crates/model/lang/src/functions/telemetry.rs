@@ -54,14 +54,14 @@ pub(crate) static TELEMETRY: Function = Function {
             interval: call.field_or("interval", Telemetry::default().interval, |arg| arg.millis()),
             export: call.field("export", collector),
             prometheus: call.field("prometheus", |arg| {
-                arg.component("made by prometheus()", |component| match component {
+                arg.component("a call to prometheus()", |component| match component {
                     Component::Prometheus(endpoint) => Some(endpoint),
                     _ => None,
                 })
             }),
             alerts: call.field_or("alerts", Vec::new(), |arg| arg.items(receiver)),
             dead_mans_switch: call.field("dead_mans_switch", |arg| {
-                arg.component("made by webhook()", |component| match component {
+                arg.component("a call to webhook()", |component| match component {
                     Component::Alerts(AlertReceiver::Webhook { endpoint }) => Some(endpoint),
                     _ => None,
                 })
@@ -70,8 +70,8 @@ pub(crate) static TELEMETRY: Function = Function {
         let mut declarations = call.session.declarations.borrow_mut();
         declarations.telemetry = Some(Origin::take(call));
         if declarations.spec.telemetry.replace(Box::new(telemetry)).is_some() {
-            let report = Report::new(Location::callee(&call.site), "telemetry() was called already");
-            call.session.report(report.help("put all of it into one call".to_owned()));
+            let report = Report::new(Location::callee(&call.site), "telemetry() was already called");
+            call.session.report(report.help("merge the calls".to_owned()));
         }
         Outcome::Nothing
     },
@@ -143,11 +143,11 @@ fn texts(arg: &Arg<'_, '_>) -> Option<Vec<String>> {
 }
 
 fn secret_name(arg: &Arg<'_, '_>) -> Option<Name> {
-    arg.component("made by secret()", secret)
+    arg.component("a call to secret()", secret)
 }
 
 fn collector(arg: &Arg<'_, '_>) -> Option<HttpEndpoint> {
-    arg.component("made by otlp()", |component| match component {
+    arg.component("a call to otlp()", |component| match component {
         Component::LogSink(SinkTarget::Otlp { endpoint }) => Some(endpoint),
         _ => None,
     })

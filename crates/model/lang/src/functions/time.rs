@@ -11,7 +11,7 @@ use crate::docs::{FunctionDoc, optional, positional};
 pub(crate) static NTP: Function = Function {
     doc: FunctionDoc {
         name: "ntp",
-        summary: "Time from NTP servers, for time = of a base.",
+        summary: "Time from NTP servers. Pass it as a base's time.",
         parameters: &[
             positional("servers", "[\"0.pool.ntp.org\"]", "The servers, by host name or address."),
             optional(
@@ -67,7 +67,7 @@ pub(crate) static PTP: Function = Function {
 pub(crate) static GPS: Function = Function {
     doc: FunctionDoc {
         name: "gps",
-        summary: "Time from a GNSS receiver on each node, for time = of a base.",
+        summary: "Time from a GNSS receiver on each node. Pass it as a base's time.",
         parameters: &[
             positional("device", "\"/dev/ttyS0\"", "The receiver's serial device."),
             optional(
@@ -109,7 +109,7 @@ pub(crate) static GPS: Function = Function {
         let servers = call.field_or("servers", Vec::new(), |arg| arg.items(|item| item.text()));
         let serve_ntp = call.field_or("serve_ntp", Vec::new(), |arg| arg.items(network));
         let serve_ptp = call.field("serve_ptp", |arg| {
-            arg.component("made by ptp()", |component| match component {
+            arg.component("a call to ptp()", |component| match component {
                 Component::Time(TimeSync::Ptp(ptp)) => Some(ptp),
                 _ => None,
             })

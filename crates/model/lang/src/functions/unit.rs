@@ -147,7 +147,7 @@ fn run(arg: &Arg<'_, '_>) -> Option<Run> {
         let message = "\"run\" must be a call to exec(), nix(), nixos(), container() or microvm()";
         return arg.reject(message, format!("write exec({})", bracketed(&words)));
     }
-    arg.component("made by exec(), nix(), nixos(), container() or microvm()", |component| match component {
+    arg.component("a call to exec(), nix(), nixos(), container() or microvm()", |component| match component {
         Component::Run(run) => Some(run),
         _ => None,
     })
@@ -170,14 +170,14 @@ fn ports(arg: &Arg<'_, '_>) -> Option<BTreeMap<Name, Port>> {
 }
 
 fn stop(arg: &Arg<'_, '_>) -> Option<Stop> {
-    arg.component("made by signal()", |component| match component {
+    arg.component("a call to signal()", |component| match component {
         Component::Signal(signal, to) => Some(Stop { signal, to: to.unwrap_or_default() }),
         _ => None,
     })
 }
 
 pub(super) fn health(arg: &Arg<'_, '_>) -> Option<Health> {
-    arg.component("made by http(), grpc(), tcp() or command()", |component| match component {
+    arg.component("a call to http(), grpc(), tcp() or command()", |component| match component {
         Component::Health(health) => Some(health),
         _ => None,
     })

@@ -35,7 +35,7 @@ const DEADLINE: ParameterDoc = optional(
 const ROLLBACK: ParameterDoc =
     optional("rollback", "True", "True", "True to roll back to the last good revision if the update fails.");
 const MANUAL_PROMOTION: ParameterDoc =
-    optional("manual_promotion", "True", "False", "Wait for `icefield rollout promote` instead of for a time.");
+    optional("manual_promotion", "True", "False", "Wait for `icefield rollout promote` instead of bake_time.");
 
 pub(crate) static ROLLING: Function = Function {
     doc: FunctionDoc {
@@ -173,6 +173,6 @@ fn wait(call: &mut Call<'_, '_>, default: Millis) -> Wait {
 /// Reports two arguments that exclude each other.
 fn report_both(call: &mut Call<'_, '_>, name: &'static str, message: &str) {
     call.session
-        .report(Report::new(call.location(call.step(name)), message).help("leave out one of the two".to_owned()));
+        .report(Report::new(call.location(call.step(name)), message).help("remove one of the two".to_owned()));
     call.broken.push(name);
 }

@@ -61,7 +61,7 @@ fn of_team<'a>(team: &'a TeamContext, name: &str) -> Option<&'a str> {
 
 fn parse<'v>(text: &str, default: Option<Value<'v>>) -> Result<Outcome<'v>, &'static str> {
     match default.map(Value::get_type) {
-        Some("int") => text.trim().parse().map(Outcome::Integer).map_err(|_| "a whole number"),
+        Some("int") => text.trim().parse().map(Outcome::Integer).map_err(|_| "an integer"),
         Some("float") => match text.trim().parse::<f64>() {
             Ok(number) if number.is_finite() => Ok(Outcome::Float(number)),
             _ => Err("a number"),

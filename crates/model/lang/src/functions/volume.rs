@@ -114,7 +114,7 @@ pub(super) fn named_volume(call: &Call<'_, '_>, named: Vec<NamedVolume>) -> Opti
     let first = named.next();
     if let (Some(first), Some(second)) = (&first, named.next()) {
         let message = format!("the volumes of a replica stay together, so {:?} needs no name", second.volume.as_str());
-        let help = format!("leave out its name; it goes along with {:?}", first.volume.as_str());
+        let help = format!("remove its name; it goes along with {:?}", first.volume.as_str());
         reject_name(call, message, help);
     }
     first

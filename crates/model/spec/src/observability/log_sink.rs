@@ -89,7 +89,7 @@ impl LogSink {
     /// The labels that Icefield gives to lines in Loki.
     pub const OWN_LABELS: [&'static str; 4] = ["namespace", "node", "replica", "service"];
     /// The most sinks of a namespace, and the most that belong to none. Each takes memory on the nodes.
-    pub const MOST: usize = 8;
+    pub const MAX_PER_NAMESPACE: usize = 8;
 
     /// True if it gets the output of this service or job. The names in [`Self::services`] must be full ones, as
     /// [`Spec::resolve`](crate::Spec::resolve) makes them.

@@ -53,7 +53,7 @@ impl Objective {
     /// The most objectives of one namespace.
     pub const PER_NAMESPACE: usize = 100;
     /// The most objectives of all namespaces together, and of the services without one.
-    pub const MOST: usize = 1_000;
+    pub const MAX_TOTAL: usize = 1_000;
 
     /// Returns the error budget: the share that may be bad, from 0 to 1.
     pub fn budget(&self) -> f64 {

@@ -95,7 +95,7 @@ impl<'de> Deserialize<'de> for Limit {
             type Value = Limit;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a whole number, or \"unlimited\"")
+                f.write_str("an integer, or \"unlimited\"")
             }
 
             fn visit_str<E: de::Error>(self, text: &str) -> Result<Limit, E> {

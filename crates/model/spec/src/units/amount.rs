@@ -58,12 +58,12 @@ impl<'de> Deserialize<'de> for Amount {
             type Value = Amount;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a whole number, or bytes like \"10GiB\"")
+                f.write_str("an integer, or bytes like \"10GiB\"")
             }
 
             fn visit_str<E: de::Error>(self, text: &str) -> Result<Amount, E> {
                 let read = text.parse().map(Amount::Bytes);
-                read.map_err(|error: InvalidQuantity| E::custom(error.with_kind("an amount of a resource")))
+                read.map_err(|error: InvalidQuantity| E::custom(error.with_kind("a resource quantity")))
             }
 
             fn visit_u64<E: de::Error>(self, number: u64) -> Result<Amount, E> {
@@ -73,7 +73,7 @@ impl<'de> Deserialize<'de> for Amount {
             fn visit_i64<E: de::Error>(self, number: i64) -> Result<Amount, E> {
                 u64::try_from(number)
                     .map(Amount::Count)
-                    .map_err(|_| E::custom(format!("{number} is not an amount of a resource: it is negative")))
+                    .map_err(|_| E::custom(format!("{number} is not a resource quantity: it is negative")))
             }
         }
         deserializer.deserialize_any(Read)
@@ -114,9 +114,9 @@ mod tests {
     #[test]
     fn what_is_neither_is_refused_with_a_reason() {
         let reason = |text: &str| read(text).unwrap_err();
-        assert!(reason("-1").contains("-1 is not an amount of a resource: it is negative"), "{}", reason("-1"));
-        assert!(reason("1.5").contains("expected a whole number, or bytes"), "{}", reason("1.5"));
+        assert!(reason("-1").contains("-1 is not a resource quantity: it is negative"), "{}", reason("-1"));
+        assert!(reason("1.5").contains("expected an integer, or bytes"), "{}", reason("1.5"));
         assert!(reason("\"4 cards\"").contains("unknown unit \"cards\""), "{}", reason("\"4 cards\""));
-        assert!(reason("null").contains("expected a whole number"), "{}", reason("null"));
+        assert!(reason("null").contains("expected an integer"), "{}", reason("null"));
     }
 }

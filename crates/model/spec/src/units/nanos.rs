@@ -58,7 +58,7 @@ impl FromStr for Nanos {
     type Err = InvalidQuantity;
 
     fn from_str(text: &str) -> Result<Self, InvalidQuantity> {
-        parse(text, "a length of time", "\"2ms\" or \"50us\"", Self::SUFFIXES, Self::MAX.0).map(Self)
+        parse(text, "a duration", "\"2ms\" or \"50us\"", Self::SUFFIXES, Self::MAX.0).map(Self)
     }
 }
 
@@ -88,7 +88,7 @@ impl schemars::JsonSchema for Nanos {
     fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
         schemars::json_schema!({
             "type": "string",
-            "description": "A short length of time: \"500ns\", \"20us\", \"1.5ms\", \"2s\".",
+            "description": "A short duration: \"500ns\", \"20us\", \"1.5ms\", \"2s\".",
             "pattern": r"^[0-9]+(\.[0-9]+)?(ns|us|µs|ms|s)$",
         })
     }

@@ -211,7 +211,7 @@ impl fmt::Display for Bytes {
 impl Millis {
     /// The longest duration that can be declared: 366 days.
     pub const MAX: Self = Self(366 * 24 * 3_600_000);
-    const KIND: &'static str = "a length of time";
+    const KIND: &'static str = "a duration";
     const SUFFIXES: &'static [Suffix] = &[
         suffix("s", 1_000),
         suffix("ms", 1),
@@ -370,7 +370,7 @@ quantity_serde!(
     Millis,
     1000,
     r"^[0-9]+(\.[0-9]+)?(ms|s|m|min|h|d)$",
-    "A length of time: \"250ms\", \"2s\", \"1.5m\", \"1h\", or seconds."
+    "A duration: \"250ms\", \"2s\", \"1.5m\", \"1h\", or seconds."
 );
 
 #[cfg(test)]

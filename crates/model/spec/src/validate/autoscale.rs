@@ -18,7 +18,7 @@ impl Check<'_> {
                 Some("write min = 1".into());
         }
         if max < min || *max > Service::MAX_REPLICAS {
-            self.report(&at, format!("max is {max}, and must be from min ({min}) to {}", Service::MAX_REPLICAS));
+            self.report(&at, format!("max is {max}, but must be from min ({min}) to {}", Service::MAX_REPLICAS));
         }
         if service.daemon || service.unit.is_singleton() || service.unit.is_pinned() {
             self.report(
@@ -28,7 +28,7 @@ impl Check<'_> {
             .help = Some("set a fixed replica count".into());
         }
         if !(Millis::new(1_000)..=Millis::new(3_600_000)).contains(scale_down_delay) {
-            self.report(&at, format!("scale_down_delay is {scale_down_delay}, and must be from 1s to 1h"));
+            self.report(&at, format!("scale_down_delay is {scale_down_delay}, but must be from 1s to 1h"));
         }
         self.day(&at, *day);
         self.load_target(&at, target, service);
@@ -55,15 +55,15 @@ impl Check<'_> {
         if min == T::default() {
             self.report(at, "min must be greater than 0");
         } else if max < min {
-            self.report(at, format!("max is {max}, and must be at least min ({min})"));
+            self.report(at, format!("max is {max}, but must be at least min ({min})"));
         } else if !(min..=max).contains(&start) {
-            self.report(at, format!("start is {start}, and must be from min ({min}) to max ({max})"));
+            self.report(at, format!("start is {start}, but must be from min ({min}) to max ({max})"));
         }
     }
 
     fn day(&mut self, at: &str, day: Millis) {
         if !(Millis::new(10_000)..=Autoscale::DAY).contains(&day) || !day.get().is_multiple_of(1_000) {
-            self.report(at, format!("day is {day}, and must be whole seconds from 10s to 24h"));
+            self.report(at, format!("day is {day}, but must be whole seconds from 10s to 24h"));
         }
     }
 

@@ -14,7 +14,7 @@ impl<'a> Check<'a> {
     pub(super) fn files(&mut self, path: &str, unit: &'a Unit, discovery: &BTreeSet<String>) {
         let at = format!("{path}.files");
         if unit.files.len() > MAX_FILES {
-            self.report(&at, format!("{} files; at most {MAX_FILES} may be", unit.files.len()));
+            self.report(&at, format!("{} files; the limit is {MAX_FILES}", unit.files.len()));
             return;
         }
         let mut variables: BTreeMap<String, &str> = BTreeMap::new();
@@ -36,10 +36,10 @@ impl<'a> Check<'a> {
             }
             match &declared.content {
                 FileContent::Text { text } if text.len() > MAX_OUTPUT => {
-                    self.report(&at, format!("the text has {} bytes; at most {MAX_OUTPUT} may be", text.len()));
+                    self.report(&at, format!("the text has {} bytes; the limit is {MAX_OUTPUT}", text.len()));
                 }
                 FileContent::Template { template, .. } if template.len() > MAX_OUTPUT => {
-                    self.report(&at, format!("the template has {} bytes; at most {MAX_OUTPUT} may be", template.len()));
+                    self.report(&at, format!("the template has {} bytes; the limit is {MAX_OUTPUT}", template.len()));
                 }
                 FileContent::Template { references, .. } => {
                     references.iter().for_each(|reference| self.reference(&at, unit, reference, discovery));
@@ -124,7 +124,7 @@ impl<'a> Check<'a> {
             } else if variable.starts_with("ICEFIELD_") || given.contains(variable) {
                 self.report(&at, format!("{variable} is reserved by Icefield"));
             } else if unit.env.contains_key(variable) {
-                self.report(&at, format!("{variable} is set twice")).help = Some("leave out one of the two".into());
+                self.report(&at, format!("{variable} is set twice")).help = Some("remove one of the two".into());
             }
         }
     }

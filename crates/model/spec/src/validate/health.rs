@@ -46,14 +46,14 @@ impl Check<'_> {
         self.headers(at, "the check", &http.headers);
         if http.method == HttpMethod::Head && http.contains.is_some() {
             let message = "a HEAD response has no body to match against";
-            self.report(at, message).help = Some("use GET, or leave out contains".into());
+            self.report(at, message).help = Some("use GET, or remove contains".into());
         }
         if http.follow
             && !http.status.is_empty()
             && http.status.iter().all(|range| (300..400).any(|status| range.contains(status)))
         {
             self.report(at, "status expects a redirect, but follow_redirects checks the final response").help =
-                Some("leave out one of the two".into());
+                Some("remove one of the two".into());
         }
     }
 
@@ -70,7 +70,7 @@ impl Check<'_> {
             }
         }
         if headers.len() > MAX_HEADERS {
-            self.report(at, format!("{} headers; at most {MAX_HEADERS} may be", headers.len()));
+            self.report(at, format!("{} headers; the limit is {MAX_HEADERS}", headers.len()));
         }
     }
 

@@ -8,11 +8,11 @@ impl<'a> Check<'a> {
         self.full_name(&path, name, job.namespace.as_ref().map(Name::as_str));
         if self.spec.services.contains_key(name) {
             let message = format!("a service named {:?} already exists", name.as_str());
-            self.report(format!("{path}.name"), message).help = Some("give one of them another name".into());
+            self.report(format!("{path}.name"), message).help = Some("rename one of them".into());
         }
         if !Service::PRIORITIES.contains(&job.priority) {
             let (least, most) = Service::PRIORITIES.into_inner();
-            let message = format!("priority {} is not within {least} to {most}", job.priority);
+            let message = format!("priority {} is out of range: must be from {least} to {most}", job.priority);
             self.report(format!("{path}.priority"), message);
         }
         let service = job.as_service();
@@ -49,7 +49,7 @@ impl<'a> Check<'a> {
 
     fn job_limits(&mut self, path: &str, job: &Job) {
         if job.retries > Job::MAX_RETRIES {
-            let message = format!("{} retries; at most {} may be", job.retries, Job::MAX_RETRIES);
+            let message = format!("{} retries; the limit is {}", job.retries, Job::MAX_RETRIES);
             self.report(format!("{path}.retries"), message);
         }
         if job.deadline == Millis::default() {

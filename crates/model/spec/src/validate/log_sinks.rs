@@ -19,8 +19,8 @@ impl<'a> Check<'a> {
         for (name, sink) in sinks.iter().filter(|(name, _)| is_checked(name)) {
             self.log_sink(name, sink);
             let own = &by_namespace[&name.namespace()];
-            if own.get(LogSink::MOST) == Some(&name) {
-                let message = format!("{} log sinks; at most {} may be", own.len(), LogSink::MOST);
+            if own.get(LogSink::MAX_PER_NAMESPACE) == Some(&name) {
+                let message = format!("{} log sinks; the limit is {}", own.len(), LogSink::MAX_PER_NAMESPACE);
                 self.report(format!("log_sinks.{name}.name"), message).help =
                     Some("share one sink between several services".into());
             }
@@ -41,7 +41,7 @@ impl<'a> Check<'a> {
                 self.endpoint(&at, endpoint);
                 labels.iter().for_each(|(label, value)| self.sink_label(&at, label, value));
                 if labels.len() > MAX_LABELS {
-                    self.report(&at, format!("{} labels; at most {MAX_LABELS} may be", labels.len()));
+                    self.report(&at, format!("{} labels; the limit is {MAX_LABELS}", labels.len()));
                 }
             }
             SinkTarget::Otlp { endpoint } => self.endpoint(&at, endpoint),
@@ -86,7 +86,7 @@ impl<'a> Check<'a> {
             && found != Some(own.as_str())
         {
             let message = format!("{pattern} is outside the log sink's namespace {own}");
-            self.report(at, message).help = Some("leave out one of the two".into());
+            self.report(at, message).help = Some("remove one of the two".into());
         }
     }
 
@@ -131,7 +131,7 @@ impl<'a> Check<'a> {
         }
         if sink.namespace.is_some() {
             let message = "a namespaced log sink cannot be a command: it would run on the nodes, outside the namespace's limits";
-            self.report(at, message).help = Some("send the output to a server, or leave out namespace".into());
+            self.report(at, message).help = Some("send the output to a server, or remove namespace".into());
         }
     }
 }

@@ -9,7 +9,7 @@ impl Check<'_> {
         self.needs(&format!("namespaces.{name}.resources"), &quota.resources);
         if !Service::PRIORITIES.contains(&quota.max_priority) {
             let (least, most) = Service::PRIORITIES.into_inner();
-            let message = format!("max_priority {} is not within {least} to {most}", quota.max_priority);
+            let message = format!("max_priority {} is out of range: must be from {least} to {most}", quota.max_priority);
             self.report(format!("namespaces.{name}.max_priority"), message);
         }
     }

@@ -62,7 +62,7 @@ impl Check<'_> {
 
     fn policy_weight(&mut self, path: &str, weight: u32) {
         if weight > Policy::MAX_WEIGHT {
-            self.report(path, format!("weight {weight} is too high; at most {} may be", Policy::MAX_WEIGHT));
+            self.report(path, format!("weight {weight} is too high; the limit is {}", Policy::MAX_WEIGHT));
         }
     }
 }

@@ -37,7 +37,7 @@ impl Check<'_> {
         if let Some(Limit::AtMost(files)) = process.limits.get(&LimitedResource::Nofile)
             && *files < MIN_OPEN_FILES
         {
-            let message = format!("no program can start with {files} open files; at least {MIN_OPEN_FILES} are needed");
+            let message = format!("a limit of {files} open files is too low: must be at least {MIN_OPEN_FILES}");
             self.report(format!("{at}.limits.nofile"), message);
         }
         if let Some(workdir) = &process.workdir {

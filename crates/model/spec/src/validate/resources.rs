@@ -41,7 +41,7 @@ impl Check<'_> {
                     Some(format!("a name is {LABEL_HELP}"));
             } else if amount.get() > Amount::MAX {
                 let message =
-                    format!("{amount} is too large; at most {} may be declared", amount.with_value(Amount::MAX));
+                    format!("{amount} is too large; the limit is {}", amount.with_value(Amount::MAX));
                 self.report(format!("{path}.{resource}"), message);
             } else if let Some(first) = self.declared.resources.get(resource.as_str()).copied() {
                 self.is_same_kind(&format!("{path}.{resource}"), *amount, first);

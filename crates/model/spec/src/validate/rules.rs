@@ -20,7 +20,7 @@ impl Check<'_> {
         for rule in prefer {
             self.label(path, "prefer", &rule.label);
             if !(-100..=100).contains(&rule.weight) {
-                self.report(format!("{path}.prefer"), format!("weight {} is not within -100 to 100", rule.weight));
+                self.report(format!("{path}.prefer"), format!("weight {} is out of range: must be from -100 to 100", rule.weight));
             }
         }
         self.spreads(path, service);
@@ -34,7 +34,7 @@ impl Check<'_> {
             }
         }
         if let Some(cost) = move_cost.filter(|cost| *cost > Rules::MAX_MOVE_COST) {
-            let message = format!("move_cost {cost} is too high; at most {} may be", Rules::MAX_MOVE_COST);
+            let message = format!("move_cost {cost} is too high; the limit is {}", Rules::MAX_MOVE_COST);
             self.report(format!("{path}.move_cost"), message);
         }
     }
@@ -75,7 +75,7 @@ impl Check<'_> {
                 self.report(&this, message).help = Some(format!("at least {least} replicas are needed for that"));
             }
             if let Some(weight) = rule.weight.filter(|weight| *weight > Spread::MAX_WEIGHT) {
-                self.report(&this, format!("weight {weight} is too high; at most {} may be", Spread::MAX_WEIGHT));
+                self.report(&this, format!("weight {weight} is too high; the limit is {}", Spread::MAX_WEIGHT));
             }
         }
     }

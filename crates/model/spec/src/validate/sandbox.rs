@@ -36,7 +36,7 @@ impl Check<'_> {
         self.published(&at, unit, &container.publish);
         if container.host_network && !container.publish.is_empty() {
             self.report(&at, "a container with host networking cannot publish ports").help =
-                Some("leave out publish, and have the program listen on $PORT_NAME; or leave out network".into());
+                Some("remove publish, and have the program listen on $PORT_NAME; or remove network".into());
         }
         self.container_mounts(&at, unit, container);
         match &container.vm {
@@ -102,7 +102,7 @@ impl Check<'_> {
     fn container_mounts(&mut self, at: &str, unit: &Unit, container: &Container) {
         let Container { mounts, tmpfs, devices, .. } = container;
         if mounts.len().max(tmpfs.len()).max(devices.len()) > MOST_MOUNTS {
-            self.report(at, format!("it has more than {MOST_MOUNTS} mounts, directories in memory or devices"));
+            self.report(at, format!("it has more than {MOST_MOUNTS} mounts, tmpfs mounts or devices"));
             return;
         }
         let mut taken = BTreeSet::new();
@@ -152,7 +152,7 @@ impl Check<'_> {
     fn container_in_vm(&mut self, path: &str, unit: &Unit, container: &Container, vm: &VmSettings) {
         let at = format!("{path}.run");
         if container.host_network {
-            self.report(&at, "a VM cannot use host networking").help = Some("leave out network".into());
+            self.report(&at, "a VM cannot use host networking").help = Some("remove network".into());
         }
         if matches!(container.image, Image::Nix { .. }) {
             self.report(&at, "a closure without an image cannot have isolation = \"vm\"").help =
@@ -163,11 +163,11 @@ impl Check<'_> {
                 format!("{path}.process"),
                 "groups and capabilities of the host do not apply in a VM",
             )
-            .help = Some("leave them out; root has all capabilities there".into());
+            .help = Some("remove them; root has all capabilities there".into());
         }
         if vm.snapshot && (vm.vmm != Vmm::Qemu || !unit.volumes.is_empty()) {
             self.report(&at, "a snapshot needs QEMU, and a service without volumes").help =
-                Some("leave out snapshot".into());
+                Some("remove snapshot".into());
         }
         let packages = container.mounts.values().filter(|mount| matches!(mount, ContainerMount::Package { .. }));
         self.vm(path, unit, vm, packages.count());
@@ -185,7 +185,7 @@ impl Check<'_> {
             }
             (true, true) => {
                 self.report(&at, "NixOS modules bring their own kernel and root").help =
-                    Some("leave out either the modules, or kernel, initrd and root".into());
+                    Some("remove either the modules, or kernel, initrd and root".into());
             }
             _ => {}
         }
@@ -193,7 +193,7 @@ impl Check<'_> {
         let packages = [&machine.kernel, &machine.initrd, &machine.root].into_iter().flatten();
         packages.for_each(|package: &Package| self.package(&at, package));
         if machine.cmdline.len() > LONGEST_CMDLINE || machine.cmdline.contains(char::is_control) {
-            self.report(&at, format!("cmdline is one line of at most {LONGEST_CMDLINE} bytes"));
+            self.report(&at, format!("cmdline must be one line of at most {LONGEST_CMDLINE} bytes"));
         }
         if machine
             .ready
@@ -229,7 +229,7 @@ impl Check<'_> {
         let mut shared = unit.volumes.iter().filter(|(_, one)| !one.source.is_host() && !one.source.is_exclusive());
         if let Some((name, _)) = shared.next() {
             let message = format!("the volume {name} would be a disk, which two virtual machines cannot share");
-            self.report(&at, message).help = Some("leave out shared".into());
+            self.report(&at, message).help = Some("remove shared".into());
         }
     }
 

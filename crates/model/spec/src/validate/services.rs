@@ -7,7 +7,7 @@ impl<'a> Check<'a> {
         self.namespace = name.namespace();
         self.full_name(&path, name, service.namespace.as_ref().map(Name::as_str));
         if service.replicas > Service::MAX_REPLICAS {
-            let message = format!("{} replicas; at most {} may be", service.replicas, Service::MAX_REPLICAS);
+            let message = format!("{} replicas; the limit is {}", service.replicas, Service::MAX_REPLICAS);
             self.report(format!("{path}.replicas"), message);
         }
         if service.daemon {
@@ -15,7 +15,7 @@ impl<'a> Check<'a> {
         }
         if !Service::PRIORITIES.contains(&service.priority) {
             let (least, most) = Service::PRIORITIES.into_inner();
-            let message = format!("priority {} is not within {least} to {most}", service.priority);
+            let message = format!("priority {} is out of range: must be from {least} to {most}", service.priority);
             self.report(format!("{path}.priority"), message);
         }
         if let Some(namespace) = &service.namespace {
@@ -42,7 +42,7 @@ impl<'a> Check<'a> {
     fn daemon(&mut self, path: &str, service: &Service) {
         if service.replicas != 0 {
             let message = "a daemon runs once on every eligible node, so it cannot set replicas";
-            self.report(format!("{path}.replicas"), message).help = Some("leave out one of the two".into());
+            self.report(format!("{path}.replicas"), message).help = Some("remove one of the two".into());
         }
         if !service.rules.spread.is_empty() {
             let message = "a daemon runs on every eligible node, so it cannot set spread";
@@ -51,7 +51,7 @@ impl<'a> Check<'a> {
         }
         if service.unit.singleton {
             let message = "a daemon is pinned to its nodes, so it cannot be a singleton";
-            let help = "leave out one of the two: no replica of a daemon ever moves to another node";
+            let help = "remove one of the two: no replica of a daemon ever moves to another node";
             self.report(format!("{path}.singleton"), message).help = Some(help.into());
         }
     }

@@ -113,7 +113,7 @@ impl Check<'_> {
 
     fn lists(&mut self, path: &str, lists: &[(&str, usize)], limit: usize) {
         for (field, length) in lists.iter().filter(|(_, length)| *length > limit) {
-            self.report(format!("{path}.{field}"), format!("{length} entries; at most {limit} may be"));
+            self.report(format!("{path}.{field}"), format!("{length} entries; the limit is {limit}"));
         }
     }
 }

@@ -75,8 +75,8 @@ impl Check<'_> {
         }
         let fleet = counts.remove(&None).unwrap_or(0);
         let mut limits = vec![
-            ("the services without a namespace have".to_owned(), fleet, Objective::MOST),
-            ("all namespaces together have".to_owned(), counts.values().sum(), Objective::MOST),
+            ("the services without a namespace have".to_owned(), fleet, Objective::MAX_TOTAL),
+            ("all namespaces together have".to_owned(), counts.values().sum(), Objective::MAX_TOTAL),
         ];
         let of_one = |(namespace, count): (Option<&str>, usize)| {
             (format!("the namespace {} has", namespace.unwrap_or_default()), count, Objective::PER_NAMESPACE)
@@ -111,13 +111,13 @@ impl Check<'_> {
             return;
         };
         if !(Millis::new(1_000)..=Millis::new(300_000)).contains(interval) {
-            self.report("telemetry.interval", format!("{interval} is not within 1s to 5m"));
+            self.report("telemetry.interval", format!("{interval} is out of range: must be from 1s to 5m"));
         }
         export.iter().for_each(|endpoint| self.endpoint("telemetry.export", endpoint));
         prometheus.iter().for_each(|endpoint| self.endpoint("telemetry.prometheus", endpoint));
         dead_mans_switch.iter().for_each(|endpoint| self.endpoint("telemetry.dead_mans_switch", endpoint));
         if alerts.len() > MAX_RECEIVERS {
-            self.report("telemetry.alerts", format!("{} receivers; at most {MAX_RECEIVERS} may be", alerts.len()));
+            self.report("telemetry.alerts", format!("{} receivers; the limit is {MAX_RECEIVERS}", alerts.len()));
         }
         for receiver in alerts {
             match receiver {

@@ -58,7 +58,7 @@ impl<'a> Check<'a> {
         }
         for variable in discovery.intersection(&given) {
             let message = format!("${variable} is defined both by the service and by a service in uses");
-            self.report(format!("{path}.uses"), message).help = Some("give one of them another name".into());
+            self.report(format!("{path}.uses"), message).help = Some("rename one of them".into());
         }
         self.variable_collisions(path, unit);
         self.secret_env(path, unit);

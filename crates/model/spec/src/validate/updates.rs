@@ -45,7 +45,7 @@ impl Check<'_> {
             Strategy::Rolling | Strategy::Canary { .. } if update.max_unavailable == 0 => {
                 ("max_surge", "remove it, and set max_unavailable = 1")
             }
-            Strategy::Rolling | Strategy::Canary { .. } => ("max_surge", "leave out max_surge"),
+            Strategy::Rolling | Strategy::Canary { .. } => ("max_surge", "remove max_surge"),
         };
         let reason = if service.daemon {
             Some("a daemon already runs on every eligible node".to_owned())

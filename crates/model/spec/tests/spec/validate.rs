@@ -35,7 +35,7 @@ fn of_rules(rules: Value) -> String {
 #[test]
 fn conditions_that_no_label_can_fulfil() {
     let of = |condition: Value| of_rules(json!({"require": {"generation": condition}}));
-    insta::assert_snapshot!(of(json!({})), @"services.web.require.generation: the condition asks for nothing (leave it out, or say a value)");
+    insta::assert_snapshot!(of(json!({})), @"services.web.require.generation: the condition asks for nothing (remove it, or say a value)");
     insta::assert_snapshot!(of(json!({"in": []})), @r#"services.web.require: "generation" may have no value at all, so no node can match"#);
     insta::assert_snapshot!(of(json!({"exists": false, "at_least": 3})), @"services.web.require.generation: a label cannot be absent and have a value");
     insta::assert_snapshot!(of(json!({"exists": false, "in": ["5"]})), @"services.web.require.generation: a label cannot be absent and have a value");
@@ -73,12 +73,12 @@ fn amounts_that_cannot_be_counted() {
     huge["services"]["web"]["unit"]["resources"] = json!({"gpu": u64::MAX});
     huge["nodes"]["n"]["machine"]["resources"]["gpu"] = json!((1u64 << 60) + 1);
     insta::assert_snapshot!(problems(&huge), @"
-    nodes.n.resources.gpu: 1152921504606846977 is too large; at most 1152921504606846976 may be declared
-    services.web.resources.gpu: 18446744073709551615 is too large; at most 1152921504606846976 may be declared
+    nodes.n.resources.gpu: 1152921504606846977 is too large; the limit is 1152921504606846976
+    services.web.resources.gpu: 18446744073709551615 is too large; the limit is 1152921504606846976
     ");
     for (amount, reason) in [
-        (json!(-1), "-1 is not an amount of a resource"),
-        (json!(0.5), "expected a whole number"),
+        (json!(-1), "-1 is not a resource quantity"),
+        (json!(0.5), "expected an integer"),
         (json!("4 x"), "unknown unit"),
     ] {
         let mut bad = huge.clone();
@@ -99,19 +99,19 @@ fn zero_is_valid_for_every_kind_of_resource() {
 fn a_daemon_with_a_replica_count() {
     let web = json!({"daemon": true, "rules": {"spread": [{"label": "zone", "min_domains": 9}]}});
     insta::assert_snapshot!(problems(&spec(json!({"log": service(web)}), json!({}))), @"
-    services.log.replicas: a daemon runs once on every node that fits, so it has no number of replicas (leave out one of the two)
-    services.log.spread: a daemon runs on every node that fits, so there is nothing to spread (leave out the spread; require says which nodes fit)
+    services.log.replicas: a daemon runs once on every node that fits, so it has no number of replicas (remove one of the two)
+    services.log.spread: a daemon runs on every node that fits, so there is nothing to spread (remove the spread; require says which nodes fit)
     ");
     let mut bound = service(json!({"daemon": true, "replicas": 0}));
     bound["unit"]["singleton"] = json!(true);
-    insta::assert_snapshot!(problems(&spec(json!({"log": bound}), json!({}))), @"services.log.singleton: a daemon belongs to its nodes, so it cannot be a singleton (leave out one of the two: no replica of a daemon ever moves to another node)");
+    insta::assert_snapshot!(problems(&spec(json!({"log": bound}), json!({}))), @"services.log.singleton: a daemon belongs to its nodes, so it cannot be a singleton (remove one of the two: no replica of a daemon ever moves to another node)");
     let quiet = json!({"daemon": true, "replicas": 0});
     let pools = json!({"big": {"count": 4_000_000_000u32, "machine": {"cpu": "1", "memory": "1GiB"}}});
     let services: Value =
         (0..10).map(|at| (format!("log-{at}"), service(quiet.clone()))).collect::<serde_json::Map<_, _>>().into();
     insta::assert_snapshot!(problems(&spec(services.clone(), json!({"pools": pools}))), @"
-    pools: 4000000001 nodes are declared; at most 200000 may be
-    services: 40000000010 replicas are declared; at most 2000000 may be
+    pools: 4000000001 nodes are declared; the limit is 200000
+    services: 40000000010 replicas are declared; the limit is 2000000
     ");
     let text = spec(services, json!({})).to_string();
     assert_eq!(Spec::from_json(&text).unwrap().replica_count(), 10, "one for each of ten daemons on one node");
@@ -191,7 +191,7 @@ fn discovery_variables() {
     let port = json!({"port": service(json!({})), "web": service(json!({"unit": {
         "run": {"kind": "exec", "command": ["true"]}, "cpu": "1", "memory": "1MiB",
         "ports": port["ports"], "uses": port["uses"]}}))});
-    insta::assert_snapshot!(problems(&spec(port, json!({}))), @"services.web.uses: $PORT_HOST belongs to the service itself, but also to a service that it uses (give one of them another name)");
+    insta::assert_snapshot!(problems(&spec(port, json!({}))), @"services.web.uses: $PORT_HOST belongs to the service itself, but also to a service that it uses (rename one of them)");
 }
 
 #[test]
@@ -226,7 +226,7 @@ fn variable_collisions_are_rejected() {
         let web = json!({"uses": ["a", "a-port-b"], "env": env});
         problems(&spec(json!({"a": unit(ports), "a-port-b": unit(json!({})), "web": unit(web)}), json!({})))
     };
-    insta::assert_snapshot!(of(json!({})), @r#"services.web.uses: $A_PORT_B_HOST would contain both the host of "a-port-b" and the port "b-host" of "a" (give one of them another name, or A_PORT_B_HOST a value of its own in env)"#);
+    insta::assert_snapshot!(of(json!({})), @r#"services.web.uses: $A_PORT_B_HOST would contain both the host of "a-port-b" and the port "b-host" of "a" (rename one of them, or A_PORT_B_HOST a value of its own in env)"#);
     assert_eq!(of(json!({"A_PORT_B_HOST": "here"})), "", "what the file says comes first");
 }
 
@@ -244,7 +244,7 @@ fn a_namespace_cannot_take_the_objectives_of_all() {
         (0..8).map(|at| (format!("o{at}"), json!({"objective": 99.9, "window": "30d"}))).collect();
     let one = |at| (format!("team/s{at}"), service(json!({"namespace": "team", "objectives": objectives})));
     let found = problems(&spec(Value::Object((0..13).map(one).collect()), json!({"namespaces": {"team": {}}})));
-    assert_eq!(found, "services: the namespace team has 104 objectives; at most 100 may be");
+    assert_eq!(found, "services: the namespace team has 104 objectives; the limit is 100");
 }
 
 #[test]

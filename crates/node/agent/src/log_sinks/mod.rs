@@ -98,7 +98,7 @@ impl LogSinks {
             // Otherwise a tenant could leave any number of sinks behind that never finish.
             let count = draining.entry(teams.of(name)).or_default();
             *count += 1;
-            if is_removed(&config.sink) || *count > 2 * LogSink::MOST {
+            if is_removed(&config.sink) || *count > 2 * LogSink::MAX_PER_NAMESPACE {
                 progress::delete(dirs, name);
                 return false;
             }

@@ -130,7 +130,7 @@ pub(crate) async fn plan(
         .state
         .offered_plan(&node)
         .ok_or_else(|| ApiError::not_found(format!("node {node} has no generation yet")))?;
-    generation.leave_out(known.unwrap_or_default());
+    generation.omit_known_units(known.unwrap_or_default());
     let answer = read
         .respond(generation)
         .encode()
