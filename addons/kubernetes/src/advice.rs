@@ -38,15 +38,15 @@ pub async fn sync(api: &Kubernetes, scope: &Scope, advice: &Advice) -> Result<Ve
         let service = &rollout.record.policy.service;
         let count =
             advice.replicas.get(service).map_or(0, |expected| expected.saturating_sub(rollout.counts().desired));
-        let wanted = placeholders(rollout, count);
-        let live = api.get(&wanted.id()).await?;
+        let desired = placeholders(rollout, count);
+        let live = api.get(&desired.id()).await?;
         let is_own = |live: &Object| live.text("/metadata/ownerReferences/0/uid") == rollout.live.text("/metadata/uid");
         if live.as_ref().map_or(count == 0, |live| !is_own(live) || live.count("/spec/replicas") == count) {
             continue;
         }
         let class = json!({ "apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": { "name": RESERVATION }, "value": PRIORITY, "preemptionPolicy": "Never" });
         api.apply(&Object(class)).await?;
-        api.apply(&wanted).await?;
+        api.apply(&desired).await?;
         changes.push(format!("{service}: reserved capacity for {count} more replicas"));
     }
     Ok(changes)

@@ -157,8 +157,8 @@ impl Rollout {
         }
         match (record.next(&self.live), &self.next) {
             // Unlike applying, creating cannot change a Deployment of somebody else.
-            (Some(wanted), None) => api.create(&wanted).await.map(drop),
-            (Some(wanted), Some(next)) if revision_of(&wanted) == revision_of(next) => Ok(()),
+            (Some(desired), None) => api.create(&desired).await.map(drop),
+            (Some(desired), Some(next)) if revision_of(&desired) == revision_of(next) => Ok(()),
             (_, Some(next)) if next.text("/metadata/deletionTimestamp").is_empty() => {
                 // In the foreground, so that it exists for as long as its pods do.
                 api.delete_with(&next.id(), next.text("/metadata/uid"), "Foreground").await

@@ -299,11 +299,11 @@ impl Plan {
         let policy = self.policies.get(&id);
         loop {
             let live = if policy.is_some() || id.kind == "Service" { api.get(&id).await? } else { None };
-            let wanted = match policy {
+            let desired = match policy {
                 Some(policy) => Record::start(object.clone(), policy.clone(), live.as_ref(), now).main(live.as_ref()),
                 None => with_pin(object, live.as_ref(), &self.policies),
             };
-            match api.apply(&wanted).await {
+            match api.apply(&desired).await {
                 // A controller has changed it since it was read.
                 Err(error) if error.is(409) && attempt < ATTEMPTS => attempt += 1,
                 result => return result.map(drop),

@@ -174,9 +174,9 @@ impl Lowering<'_> {
         scope: &Scope,
     ) -> Result<Option<Vec<Token>>, QasmError> {
         if arguments.len() != subroutine.parameters.len() {
-            let wanted = subroutine.parameters.len();
+            let expected = subroutine.parameters.len();
             let given = arguments.len();
-            return Err(name.error(format!("`{}` takes {wanted} argument(s), but gets {given}", name.text)));
+            return Err(name.error(format!("`{}` takes {expected} argument(s), but gets {given}", name.text)));
         }
         let mut inner = Scope {
             depth: scope.depth + 1,

@@ -85,14 +85,14 @@ impl<'c, 'v> Arg<'c, 'v> {
     }
 
     /// Reports that the value has the wrong type.
-    pub(crate) fn mismatch<T>(&self, wanted: &str, help: Option<String>) -> Option<T> {
+    pub(crate) fn mismatch<T>(&self, expected: &str, help: Option<String>) -> Option<T> {
         if self.is_placeholder() {
             return None;
         }
         let forgot = Builtin::from_value(self.value)
             .map(|builtin| format!("{builtin} is a function; call it: {}", builtin.doc().signature()))
             .or(help);
-        let message = format!("{} must be {wanted}", self.what());
+        let message = format!("{} must be {expected}", self.what());
         let report = Report::new(self.location(), message).label(format!("this is {}", describe(self.value)));
         self.session.report(report.help(forgot));
         None
@@ -132,17 +132,17 @@ impl<'c, 'v> Arg<'c, 'v> {
         text.parse().map_err(|error: icefield_spec::InvalidName| self.reject::<()>(error.to_string(), help())).ok()
     }
 
-    /// Reads a whole number from `least` to `most`. `T` must be able to hold both.
-    pub(crate) fn integer<T: TryFrom<i64>>(&self, least: i64, most: i64) -> Option<T> {
+    /// Reads a whole number from `min` to `max`. `T` must be able to hold both.
+    pub(crate) fn integer<T: TryFrom<i64>>(&self, min: i64, max: i64) -> Option<T> {
         if self.value.get_type() != "int" {
             return self.mismatch("an integer", self.without_quotes());
         }
         let number = i64::unpack_value(self.value).ok().flatten();
         let bound = match number {
-            Some(number) if number < least => format!("at least {least}"),
-            None if self.value.to_str().starts_with('-') => format!("at least {least}"),
-            Some(number) if number <= most => return T::try_from(number).ok(),
-            _ => format!("at most {most}"),
+            Some(number) if number < min => format!("at least {min}"),
+            None if self.value.to_str().starts_with('-') => format!("at least {min}"),
+            Some(number) if number <= max => return T::try_from(number).ok(),
+            _ => format!("at most {max}"),
         };
         self.reject(format!("{} must be {bound}", self.what()), None)
     }
@@ -158,10 +158,10 @@ impl<'c, 'v> Arg<'c, 'v> {
     }
 
     /// Returns the advice to call a function, if the value is its name or its argument in quotes.
-    fn as_call(&self, wanted: &str) -> Option<String> {
+    fn as_call(&self, expected: &str) -> Option<String> {
         let text = self.value.unpack_str()?;
         let functions = || FUNCTIONS.iter().map(|function| function.doc.name);
-        let mut possible = functions().filter(|name| wanted.contains(&format!("{name}()")));
+        let mut possible = functions().filter(|name| expected.contains(&format!("{name}()")));
         match (possible.clone().find(|name| *name == text), possible.next(), possible.next()) {
             (Some(name), _, _) => Some(format!("without the quotes: {name}()")),
             (None, Some(only), None) => Some(format!("write {only}({text:?})")),
@@ -208,16 +208,16 @@ impl<'c, 'v> Arg<'c, 'v> {
 
     /// Reads an amount of a resource: a whole number, or bytes as text.
     pub(crate) fn amount(&self) -> Option<Amount> {
-        let wanted = "an integer, or bytes like \"10GiB\"";
+        let expected = "an integer, or bytes like \"10GiB\"";
         if self.value.get_type() == "int" {
             return self.integer(0, Amount::MAX as i64).map(Amount::Count);
         }
         if self.value.unpack_str().is_none() || self.without_quotes().is_some() {
-            return self.mismatch(wanted, self.without_quotes());
+            return self.mismatch(expected, self.without_quotes());
         }
         let parse =
             |text: &str| text.parse().map_err(|error: InvalidQuantity| error.with_kind("a resource quantity"));
-        self.quantity(parse, Bytes::from_number, wanted).map(Amount::Bytes)
+        self.quantity(parse, Bytes::from_number, expected).map(Amount::Bytes)
     }
 
     pub(crate) fn millis(&self) -> Option<Millis> {
@@ -237,16 +237,16 @@ impl<'c, 'v> Arg<'c, 'v> {
         &self,
         parse: impl Fn(&str) -> Result<T, InvalidQuantity>,
         from_number: impl Fn(f64) -> Result<T, InvalidQuantity>,
-        wanted: &str,
+        expected: &str,
     ) -> Option<T> {
         let read = if let Some(text) = self.value.unpack_str() {
             parse(text)
         } else if let Some(number) = number(self.value) {
             from_number(number)
         } else {
-            return self.mismatch(wanted, None);
+            return self.mismatch(expected, None);
         };
-        read.map_err(|error| self.reject::<()>(error.to_string(), format!("{} is {wanted}", self.what()))).ok()
+        read.map_err(|error| self.reject::<()>(error.to_string(), format!("{} is {expected}", self.what()))).ok()
     }
 
     /// True if the value is a list or a tuple.
@@ -300,14 +300,14 @@ impl<'c, 'v> Arg<'c, 'v> {
         ComponentRef::from_value(self.value).is_some()
     }
 
-    /// Reads a component, which another function of the language made. `wanted` says which functions are allowed.
-    pub(crate) fn component<T>(&self, wanted: &str, pick: impl FnOnce(Component) -> Option<T>) -> Option<T> {
+    /// Reads a component, which another function of the language made. `expected` says which functions are allowed.
+    pub(crate) fn component<T>(&self, expected: &str, pick: impl FnOnce(Component) -> Option<T>) -> Option<T> {
         let found = ComponentRef::from_value(self.value).and_then(|component| self.session.component(component.number));
         match found.and_then(|(component, _)| pick(component)) {
             Some(picked) => Some(picked),
             None => {
-                let number = if wanted.ends_with("number") { self.without_quotes() } else { None };
-                self.mismatch(wanted, number.or_else(|| self.as_call(wanted)))
+                let number = if expected.ends_with("number") { self.without_quotes() } else { None };
+                self.mismatch(expected, number.or_else(|| self.as_call(expected)))
             }
         }
     }

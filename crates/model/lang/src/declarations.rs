@@ -163,14 +163,14 @@ impl Declarations {
 
     /// Counts a declaration. If there are too many, reports it and returns false.
     pub(crate) fn count(&mut self, call: &Call<'_, '_>) -> bool {
-        let most = call.session.limits.declarations;
+        let max = call.session.limits.declarations;
         self.count += 1;
-        if self.count > most {
-            let message = format!("more than {most} objects are declared");
+        if self.count > max {
+            let message = format!("more than {max} objects are declared");
             let report = Report::new(Location::callee(&call.site), message);
             call.session.report(report.help("declare identical machines as one pool".to_owned()));
         }
-        self.count <= most
+        self.count <= max
     }
 
     /// Adds the declaration that `call` makes under `name`. Reports a name that is already taken.

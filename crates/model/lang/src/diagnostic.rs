@@ -134,8 +134,8 @@ impl Place {
     }
 }
 
-fn clip(text: &str, most: usize) -> String {
-    match text.char_indices().nth(most) {
+fn clip(text: &str, max: usize) -> String {
+    match text.char_indices().nth(max) {
         Some((at, _)) => format!("{}…", &text[..at]),
         None => text.to_owned(),
     }

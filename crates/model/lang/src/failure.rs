@@ -93,8 +93,8 @@ fn reword(text: &str) -> Diagnostic {
         });
     }
     if text.starts_with("Error unpacking value") {
-        let wanted = text.rsplit("of type `").next().unwrap_or_default().trim_end_matches('`');
-        return Diagnostic::error(match wanted {
+        let expected = text.rsplit("of type `").next().unwrap_or_default().trim_end_matches('`');
+        return Diagnostic::error(match expected {
             "int" => "an argument must be an integer, at most 2147483647".to_owned(),
             other => format!("an argument must be of type {other}"),
         });

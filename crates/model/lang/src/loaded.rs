@@ -21,14 +21,14 @@ pub(crate) fn has_symbol(module: &FrozenModule, symbol: &str) -> bool {
     matches!(module.get_option(symbol), Ok(Some(_)))
 }
 
-/// Returns `module` with placeholders for the symbols in `wanted` that it does not define.
+/// Returns `module` with placeholders for the symbols in `expected` that it does not define.
 pub(crate) fn with_placeholders<'s>(
     module: Option<FrozenModule>,
-    wanted: impl Iterator<Item = &'s str>,
+    expected: impl Iterator<Item = &'s str>,
 ) -> Option<FrozenModule> {
     let mut defined = Vec::new();
     let mut missing = Vec::new();
-    for symbol in wanted {
+    for symbol in expected {
         match module.as_ref().and_then(|module| module.get_option(symbol).ok().flatten()) {
             Some(value) => defined.push((symbol, value)),
             None => missing.push(symbol),

@@ -177,8 +177,8 @@ impl<'a> Modules<'a> {
                     self.check_symbol(source, written, module, &arg.their.node, arg.their.span);
                 }
             }
-            let wanted = symbols.get(written).into_iter().flatten().copied();
-            if let Some(module) = with_placeholders(module, wanted) {
+            let expected = symbols.get(written).into_iter().flatten().copied();
+            if let Some(module) = with_placeholders(module, expected) {
                 modules.insert(written.to_owned(), module);
             }
         }

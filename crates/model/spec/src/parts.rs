@@ -62,8 +62,8 @@ impl Spec {
         part: Option<&StackName>,
         new: &Self,
     ) -> Vec<(&'a ServiceName, Option<&'a StackName>)> {
-        let wanted = new.workloads();
-        let taken = self.workloads().into_iter().filter(|name| wanted.contains(name));
+        let expected = new.workloads();
+        let taken = self.workloads().into_iter().filter(|name| expected.contains(name));
         taken.map(|name| (name, self.declared_by.get(name))).filter(|(_, owner)| *owner != part).collect()
     }
 

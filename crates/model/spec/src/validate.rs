@@ -118,9 +118,9 @@ impl<'a> Check<'a> {
             self.report("pools", format!("{count} nodes are declared; the limit is {}", Spec::MAX_NODES));
         }
         let count = spec.replica_count();
-        let most = spec.max_replicas();
-        if count > most {
-            self.report("services", format!("{count} replicas are declared; the limit is {most}"));
+        let max = spec.max_replicas();
+        if count > max {
+            self.report("services", format!("{count} replicas are declared; the limit is {max}"));
         }
         spec.bases.iter().for_each(|(name, base)| self.base(name, base));
         self.machines();

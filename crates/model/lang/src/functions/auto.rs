@@ -94,8 +94,8 @@ fn written(arg: &Arg<'_, '_>) -> Option<String> {
     }
 }
 
-fn auto(arg: &Arg<'_, '_>, wanted: &str) -> Option<Auto> {
-    arg.component(&format!("{wanted}, or auto()"), |component| match component {
+fn auto(arg: &Arg<'_, '_>, expected: &str) -> Option<Auto> {
+    arg.component(&format!("{expected}, or auto()"), |component| match component {
         Component::Auto(auto) => Some(*auto),
         _ => None,
     })
@@ -128,7 +128,7 @@ pub(super) fn replicas(arg: &Arg<'_, '_>) -> Option<Autoscale> {
 
 /// Reads `auto()` as an amount of a resource. Returns the amount to begin with, its bounds, and the length of a day. Defaults give way to
 /// what is written.
-pub(super) fn amount<T>(arg: &Arg<'_, '_>, [least, usual, most]: [T; 3]) -> Option<(T, Bounds<T>, Millis)>
+pub(super) fn amount<T>(arg: &Arg<'_, '_>, [min, usual, max]: [T; 3]) -> Option<(T, Bounds<T>, Millis)>
 where
     T: FromStr<Err: Display> + Ord + Copy,
 {
@@ -142,8 +142,8 @@ where
         Err(error) => arg.reject(format!("{name} of auto(): {error}"), None),
     };
     let written = [read("min", &auto.min)?, read("start", &auto.start)?, read("max", &auto.max)?];
-    let min = written[0].unwrap_or_else(|| written.into_iter().flatten().fold(least, T::min));
-    let max = written[2].unwrap_or_else(|| written.into_iter().flatten().fold(most, T::max));
+    let min = written[0].unwrap_or_else(|| written.into_iter().flatten().fold(min, T::min));
+    let max = written[2].unwrap_or_else(|| written.into_iter().flatten().fold(max, T::max));
     let bounds = Bounds { min, max, recommend: auto.recommend };
     Some((written[1].unwrap_or_else(|| bounds.clamp(usual)), bounds, auto.day))
 }

@@ -28,11 +28,11 @@ pub(crate) static CLUSTER: Function = Function {
 };
 
 fn lease(arg: &Arg<'_, '_>) -> Option<Millis> {
-    let least = Spec::MIN_LEASE;
-    let most = Spec::MAX_LEASE;
+    let min = Spec::MIN_LEASE;
+    let max = Spec::MAX_LEASE;
     let lease = arg.millis()?;
-    if (least..=most).contains(&lease) {
+    if (min..=max).contains(&lease) {
         return Some(lease);
     }
-    arg.reject(format!("lease must be from {least} to {most}, not {lease}"), None)
+    arg.reject(format!("lease must be from {min} to {max}, not {lease}"), None)
 }

@@ -68,7 +68,7 @@ pub(crate) static AT_MOST: Function = Function {
         example: "require = {\"generation\": at_most(7)}",
     },
     call: |call| {
-        if call.given("max").and_then(|most| most.unpack_str()).is_some_and(|most| most.ends_with('s')) {
+        if call.given("max").and_then(|max| max.unpack_str()).is_some_and(|max| max.ends_with('s')) {
             return Outcome::component(call.field("max", |arg| arg.nanos()).map(Component::ClockError));
         }
         let at_most = number(call, "max");
@@ -112,12 +112,12 @@ fn condition(label: &str, arg: &Arg<'_, '_>) -> Option<(String, Condition)> {
     if let Some(help) = arg.with_quotes() {
         return arg.mismatch("a string, a list of strings or a condition", Some(help));
     }
-    let wanted = "a string, a list of strings, exists(), absent(), not_in(), at_least(), at_most() or between()";
+    let expected = "a string, a list of strings, exists(), absent(), not_in(), at_least(), at_most() or between()";
     let is_condition = |component: &Component| matches!(component, Component::Condition(_) | Component::ClockError(_));
-    match arg.component(wanted, |component| Some(component).filter(is_condition))? {
+    match arg.component(expected, |component| Some(component).filter(is_condition))? {
         Component::Condition(condition) => Some((label.to_owned(), condition)),
-        Component::ClockError(most) if label == "clock" => {
-            Some((CLOCK_LABEL.to_owned(), Condition { at_most: most.get().try_into().ok(), ..Condition::default() }))
+        Component::ClockError(max) if label == "clock" => {
+            Some((CLOCK_LABEL.to_owned(), Condition { at_most: max.get().try_into().ok(), ..Condition::default() }))
         }
         _ => arg.reject(
             format!("label {label:?} cannot be compared with a duration"),

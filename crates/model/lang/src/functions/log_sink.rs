@@ -130,8 +130,8 @@ fn sink<'v>(call: &Call<'_, 'v>, target: Option<SinkTarget>) -> Outcome<'v> {
 
 /// Reads the argument `to`.
 fn target(arg: &Arg<'_, '_>) -> Option<SinkTarget> {
-    let wanted = "a destination: loki(), otlp(), syslog() or command([\"program\"])";
-    arg.component(wanted, |component| match component {
+    let expected = "a destination: loki(), otlp(), syslog() or command([\"program\"])";
+    arg.component(expected, |component| match component {
         Component::LogSink(target) => Some(target),
         Component::Health(health) => plain_command(health).map(|command| SinkTarget::Command { command }),
         _ => None,

@@ -44,13 +44,13 @@ pub(crate) static NAMESPACE: Function = Function {
     },
     call: |call| {
         let name = call.field("name", |arg| arg.name());
-        let (least, most) = Service::PRIORITIES.into_inner();
+        let (min, max) = Service::PRIORITIES.into_inner();
         let quota = Quota {
             replicas: call.field("replicas", |arg| arg.integer(0, i64::from(u32::MAX))),
             cpu: call.field("cpu", |arg| arg.cpu()),
             memory: call.field("memory", |arg| arg.bytes()),
             resources: call.field_or("resources", BTreeMap::new(), resources),
-            max_priority: call.field_or("max_priority", 0, |arg| arg.integer(least.into(), most.into())),
+            max_priority: call.field_or("max_priority", 0, |arg| arg.integer(min.into(), max.into())),
             packages: call.field("packages", |arg| arg.bytes()),
             taints: call.field("taints", |arg| arg.items(|item| item.text())).into_iter().flatten().collect(),
             volumes: call.field("volumes", |arg| arg.items(network_volume)).into_iter().flatten().collect(),

@@ -137,9 +137,9 @@ fn percent(arg: &Arg<'_, '_>) -> Option<Percent> {
 
 /// Reads the arguments `metrics` and `request_metric` of a service.
 pub(super) fn metrics(call: &mut Call<'_, '_>) -> Option<MetricsEndpoint> {
-    let wanted = "http(PATH, port = NAME), without the options of a health check";
+    let expected = "http(PATH, port = NAME), without the options of a health check";
     let endpoint = call.field("metrics", |arg| {
-        arg.component(wanted, |component| match component {
+        arg.component(expected, |component| match component {
             Component::Health(health) if health == Health::new(health.probe.clone()) => match health.probe {
                 Probe::Http { path, port, http } if *http == Default::default() => Some((path, port)),
                 _ => None,

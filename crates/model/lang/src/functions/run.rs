@@ -94,8 +94,8 @@ fn nix_source(arg: &Arg<'_, '_>) -> Option<NixSource> {
     if ComponentRef::from_value(arg.value()).is_none() && arg.value().unpack_str().is_some() {
         return arg.text().map(NixSource::Reference);
     }
-    let wanted = "a string, nix_file(\"…\") or nix_text(\"name\", \"…\")";
-    let code = arg.component(wanted, |component| match component {
+    let expected = "a string, nix_file(\"…\") or nix_text(\"name\", \"…\")";
+    let code = arg.component(expected, |component| match component {
         Component::Code(code) => Some(code),
         _ => None,
     })?;

@@ -27,8 +27,8 @@ pub(super) const AFTER: ParameterDoc = optional(
 );
 
 pub(super) fn priority(call: &mut Call<'_, '_>) -> i32 {
-    let (least, most) = Service::PRIORITIES.into_inner();
-    call.field_or("priority", 0, |arg| arg.integer(least.into(), most.into()))
+    let (min, max) = Service::PRIORITIES.into_inner();
+    call.field_or("priority", 0, |arg| arg.integer(min.into(), max.into()))
 }
 
 pub(super) fn namespace(call: &mut Call<'_, '_>) -> Option<Name> {

@@ -217,12 +217,12 @@ pub(super) fn text(arg: &Arg<'_, '_>) -> Option<String> {
 /// Reads a dictionary of JSON values, references and secrets.
 pub(super) fn settings(arg: &Arg<'_, '_>) -> Option<Settings> {
     // Lists that hold each other twice are small in the file, and huge as JSON.
-    const MOST_VALUES: usize = 100_000;
+    const MAX_VALUES: usize = 100_000;
     let values = Cell::new(0);
     let special = |value: &Arg<'_, '_>| {
         values.set(values.get() + 1);
-        if values.get() > MOST_VALUES {
-            return Some(arg.reject(format!("these settings have more than {MOST_VALUES} values"), None));
+        if values.get() > MAX_VALUES {
+            return Some(arg.reject(format!("these settings have more than {MAX_VALUES} values"), None));
         }
         if value.is_component() {
             let name = value.component("a plain value, a reference or secret()", secret);

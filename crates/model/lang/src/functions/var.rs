@@ -31,8 +31,8 @@ fn var<'v>(call: &mut Call<'_, 'v>) -> Outcome<'v> {
     match (given, default) {
         (Some(text), default) => match parse(text, default) {
             Ok(outcome) => outcome,
-            Err(wanted) => {
-                let message = format!("-D {name}={text}: {text:?} is not {wanted}, as its default is");
+            Err(expected) => {
+                let message = format!("-D {name}={text}: {text:?} is not {expected}, as its default is");
                 call.session
                     .report(Report::new(location, message).help(format!("pass -D {name}={}", example(default))));
                 Outcome::Invalid

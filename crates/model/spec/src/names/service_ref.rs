@@ -115,9 +115,9 @@ impl<'a> ServiceIndex<'a> {
     /// There is none, or several other namespaces have one.
     pub fn find(&self, written: &ServiceRef, namespace: Option<&str>) -> Result<&'a ServiceName, NotFound> {
         let candidates = self.by_name.get(written.0.name()).map_or(&[][..], Vec::as_slice);
-        let of = |wanted: Option<&str>| candidates.iter().copied().find(|name| name.namespace() == wanted);
-        if let Some(wanted) = written.0.namespace() {
-            return of(Some(wanted)).ok_or(NotFound::Unknown);
+        let of = |expected: Option<&str>| candidates.iter().copied().find(|name| name.namespace() == expected);
+        if let Some(expected) = written.0.namespace() {
+            return of(Some(expected)).ok_or(NotFound::Unknown);
         }
         if let Some(nearest) = namespace.and_then(|own| of(Some(own))).or_else(|| of(None)) {
             return Ok(nearest);

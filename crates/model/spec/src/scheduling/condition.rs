@@ -31,8 +31,8 @@ impl Condition {
     /// True if a node fulfils the condition. `value` is the value of the node's label, or `None` if the node lacks the label.
     pub fn admits(&self, value: Option<&str>) -> bool {
         let Some(value) = value else {
-            let wanted = self.any_of.is_some() || self.exists == Some(true);
-            return !wanted && self.at_least.is_none() && self.at_most.is_none();
+            let expected = self.any_of.is_some() || self.exists == Some(true);
+            return !expected && self.at_least.is_none() && self.at_most.is_none();
         };
         let is = |listed: &String| listed == value;
         self.exists != Some(false)
@@ -46,7 +46,7 @@ impl Condition {
             return true;
         }
         let within = |number: i64| {
-            self.at_least.is_none_or(|least| number >= least) && self.at_most.is_none_or(|most| number <= most)
+            self.at_least.is_none_or(|min| number >= min) && self.at_most.is_none_or(|max| number <= max)
         };
         value.parse().is_ok_and(within)
     }

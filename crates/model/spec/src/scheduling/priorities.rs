@@ -31,14 +31,14 @@ impl Spec {
         for Declaration { field, name, namespace, priority } in services.chain(jobs) {
             // Validation reports unknown namespaces.
             let Some(quota) = self.namespaces.get(namespace) else { continue };
-            let most = quota.max_priority;
-            if priority <= most || in_force.is_some_and(|old| self.is_unchanged_since(old, name, namespace)) {
+            let max = quota.max_priority;
+            if priority <= max || in_force.is_some_and(|old| self.is_unchanged_since(old, name, namespace)) {
                 continue;
             }
             let message =
-                format!("priority {priority} exceeds the max_priority of namespace {:?}, which is {most}", namespace.as_str());
+                format!("priority {priority} exceeds the max_priority of namespace {:?}, which is {max}", namespace.as_str());
             let help = format!(
-                "use priority = {most} or less, or have a cluster-wide deployer raise it: namespace({:?}, max_priority = {priority})",
+                "use priority = {max} or less, or have a cluster-wide deployer raise it: namespace({:?}, max_priority = {priority})",
                 namespace.as_str()
             );
             problems.add(Problem::new(format!("{field}.{name}.priority"), message).help(help));

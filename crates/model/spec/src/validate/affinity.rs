@@ -37,10 +37,10 @@ impl<'a> Check<'a> {
             }
             if traffic.get() == 0 || *traffic > Rules::MAX_TRAFFIC {
                 let other = other.as_str();
-                let most = Rules::MAX_TRAFFIC;
+                let max = Rules::MAX_TRAFFIC;
                 self.report(
                     path,
-                    format!("the traffic with {other:?} must be more than 0 and at most {most} per second"),
+                    format!("the traffic with {other:?} must be more than 0 and at most {max} per second"),
                 );
             }
         }

@@ -15,11 +15,11 @@ impl Check<'_> {
             self.report(&at, "the condition is empty").help = Some("remove it, or specify a value".into());
         } else if *exists == Some(false) && (any_of.is_some() || at_least.is_some() || at_most.is_some()) {
             self.report(&at, "a label cannot be absent and have a value");
-        } else if let (Some(least), Some(most)) = (at_least, at_most)
-            && least > most
+        } else if let (Some(min), Some(max)) = (at_least, at_most)
+            && min > max
         {
-            let message = format!("the minimum {least} is greater than the maximum {most}");
-            self.report(&at, message).help = Some(format!("did you mean from {most} to {least}?"));
+            let message = format!("the minimum {min} is greater than the maximum {max}");
+            self.report(&at, message).help = Some(format!("did you mean from {max} to {min}?"));
         } else if let Some(values) = any_of
             && !self.admits_any(condition, values)
         {

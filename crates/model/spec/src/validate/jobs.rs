@@ -11,8 +11,8 @@ impl<'a> Check<'a> {
             self.report(format!("{path}.name"), message).help = Some("rename one of them".into());
         }
         if !Service::PRIORITIES.contains(&job.priority) {
-            let (least, most) = Service::PRIORITIES.into_inner();
-            let message = format!("priority {} is out of range: must be from {least} to {most}", job.priority);
+            let (min, max) = Service::PRIORITIES.into_inner();
+            let message = format!("priority {} is out of range: must be from {min} to {max}", job.priority);
             self.report(format!("{path}.priority"), message);
         }
         let service = job.as_service();

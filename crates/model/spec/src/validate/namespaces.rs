@@ -8,8 +8,8 @@ impl Check<'_> {
     pub(super) fn namespace(&mut self, name: &Name, quota: &Quota) {
         self.needs(&format!("namespaces.{name}.resources"), &quota.resources);
         if !Service::PRIORITIES.contains(&quota.max_priority) {
-            let (least, most) = Service::PRIORITIES.into_inner();
-            let message = format!("max_priority {} is out of range: must be from {least} to {most}", quota.max_priority);
+            let (min, max) = Service::PRIORITIES.into_inner();
+            let message = format!("max_priority {} is out of range: must be from {min} to {max}", quota.max_priority);
             self.report(format!("namespaces.{name}.max_priority"), message);
         }
     }

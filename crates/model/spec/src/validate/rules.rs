@@ -69,10 +69,10 @@ impl Check<'_> {
                 self.report(&this, "min_domains must be at least 1");
             }
             let replicas = service.replicas;
-            if !service.daemon && replicas > 0 && rule.min_domains.is_some_and(|least| least > replicas) {
-                let least = rule.min_domains.unwrap_or_default();
-                let message = format!("min_domains is {least}, but there are only {replicas} replicas");
-                self.report(&this, message).help = Some(format!("at least {least} replicas are needed for that"));
+            if !service.daemon && replicas > 0 && rule.min_domains.is_some_and(|min| min > replicas) {
+                let min = rule.min_domains.unwrap_or_default();
+                let message = format!("min_domains is {min}, but there are only {replicas} replicas");
+                self.report(&this, message).help = Some(format!("at least {min} replicas are needed for that"));
             }
             if let Some(weight) = rule.weight.filter(|weight| *weight > Spread::MAX_WEIGHT) {
                 self.report(&this, format!("weight {weight} is too high; the limit is {}", Spread::MAX_WEIGHT));

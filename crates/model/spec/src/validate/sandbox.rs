@@ -10,14 +10,14 @@ use crate::{
 };
 
 /// The most mounts, directories in memory and devices of a container, of each kind.
-const MOST_MOUNTS: usize = 64;
+const MAX_MOUNTS: usize = 64;
 /// The most volumes and mounted packages of a virtual machine. Each is a disk, and each disk takes one of a few interrupts.
-const MOST_DISKS: usize = 12;
+const MAX_DISKS: usize = 12;
 /// The least memory in which a container starts, and in which Linux boots.
 const CONTAINER_MEMORY: Bytes = Bytes::new(16 << 20);
 const VM_MEMORY: Bytes = Bytes::new(64 << 20);
 /// The longest addition to a kernel's command line, in bytes. The whole line has at most 2,048.
-const LONGEST_CMDLINE: usize = 1_500;
+const MAX_CMDLINE_LEN: usize = 1_500;
 
 fn min_memory(unit: &Unit) -> Bytes {
     unit.auto_memory().map_or(unit.memory, |bounds| bounds.min)
@@ -101,8 +101,8 @@ impl Check<'_> {
 
     fn container_mounts(&mut self, at: &str, unit: &Unit, container: &Container) {
         let Container { mounts, tmpfs, devices, .. } = container;
-        if mounts.len().max(tmpfs.len()).max(devices.len()) > MOST_MOUNTS {
-            self.report(at, format!("it has more than {MOST_MOUNTS} mounts, tmpfs mounts or devices"));
+        if mounts.len().max(tmpfs.len()).max(devices.len()) > MAX_MOUNTS {
+            self.report(at, format!("it has more than {MAX_MOUNTS} mounts, tmpfs mounts or devices"));
             return;
         }
         let mut taken = BTreeSet::new();
@@ -192,8 +192,8 @@ impl Check<'_> {
         machine.nixpkgs.iter().for_each(|nixpkgs| self.flake_reference(&at, nixpkgs));
         let packages = [&machine.kernel, &machine.initrd, &machine.root].into_iter().flatten();
         packages.for_each(|package: &Package| self.package(&at, package));
-        if machine.cmdline.len() > LONGEST_CMDLINE || machine.cmdline.contains(char::is_control) {
-            self.report(&at, format!("cmdline must be one line of at most {LONGEST_CMDLINE} bytes"));
+        if machine.cmdline.len() > MAX_CMDLINE_LEN || machine.cmdline.contains(char::is_control) {
+            self.report(&at, format!("cmdline must be one line of at most {MAX_CMDLINE_LEN} bytes"));
         }
         if machine
             .ready
@@ -223,8 +223,8 @@ impl Check<'_> {
         if vm.vcpus.is_some_and(|vcpus| !(1..=VmSettings::MAX_VCPUS).contains(&vcpus)) {
             self.report(&at, format!("a VM must have from 1 to {} vcpus", VmSettings::MAX_VCPUS));
         }
-        if unit.volumes.len() + packages > MOST_DISKS {
-            self.report(&at, format!("a virtual machine has at most {MOST_DISKS} volumes and mounted directories"));
+        if unit.volumes.len() + packages > MAX_DISKS {
+            self.report(&at, format!("a virtual machine has at most {MAX_DISKS} volumes and mounted directories"));
         }
         let mut shared = unit.volumes.iter().filter(|(_, one)| !one.source.is_host() && !one.source.is_exclusive());
         if let Some((name, _)) = shared.next() {

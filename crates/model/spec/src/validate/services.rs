@@ -14,8 +14,8 @@ impl<'a> Check<'a> {
             self.daemon(&path, service);
         }
         if !Service::PRIORITIES.contains(&service.priority) {
-            let (least, most) = Service::PRIORITIES.into_inner();
-            let message = format!("priority {} is out of range: must be from {least} to {most}", service.priority);
+            let (min, max) = Service::PRIORITIES.into_inner();
+            let message = format!("priority {} is out of range: must be from {min} to {max}", service.priority);
             self.report(format!("{path}.priority"), message);
         }
         if let Some(namespace) = &service.namespace {

@@ -82,8 +82,8 @@ impl Check<'_> {
             (format!("the namespace {} has", namespace.unwrap_or_default()), count, Objective::PER_NAMESPACE)
         };
         limits.extend(counts.into_iter().map(of_one));
-        for (owner, count, most) in limits.into_iter().filter(|(_, count, most)| count > most) {
-            self.report("services", format!("{owner} {count} SLOs; the limit is {most}"));
+        for (owner, count, max) in limits.into_iter().filter(|(_, count, max)| count > max) {
+            self.report("services", format!("{owner} {count} SLOs; the limit is {max}"));
         }
     }
 

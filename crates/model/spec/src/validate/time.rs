@@ -90,19 +90,19 @@ impl Check<'_> {
     pub(super) fn clock_condition(&mut self, path: &str, condition: &Condition) {
         let at = format!("{path}.require");
         let is_plain = *condition == Condition { at_most: condition.at_most, ..Condition::default() };
-        let most = if is_plain { condition.at_most } else { None };
-        let Some(most) = most.and_then(|most| most.try_into().ok()).map(Nanos::new) else {
+        let max = if is_plain { condition.at_most } else { None };
+        let Some(max) = max.and_then(|max| max.try_into().ok()).map(Nanos::new) else {
             self.report(at, "a clock can only be required as \"clock\": at_most(\"1ms\")");
             return;
         };
-        match clock_grade(most) {
-            Some(grade) if grade == most => {}
+        match clock_grade(max) {
+            Some(grade) if grade == max => {}
             next => {
                 let message =
-                    format!("invalid clock error bound {most}: must be in the 1-2-5 series from 100ns to 100s");
+                    format!("invalid clock error bound {max}: must be in the 1-2-5 series from 100ns to 100s");
                 let grades =
                     std::iter::successors(clock_grade(Nanos::new(0)), |grade| clock_grade(Nanos::new(grade.get() + 1)));
-                let near = grades.take_while(|grade| *grade < most).last().into_iter().chain(next);
+                let near = grades.take_while(|grade| *grade < max).last().into_iter().chain(next);
                 let near: Vec<String> = near.map(|grade| format!("at_most(\"{grade}\")")).collect();
                 self.report(&at, message).help = Some(format!("write {}", near.join(" or ")));
             }
