@@ -1,6 +1,6 @@
-# What Icefield adds to the system of every base: the agent, which finds its node's identity at run time.
+# The module that Icefield adds to every base: the agent, which finds its node's identity at run time.
 {
-  # `{ path, system }` of the program that builds the base.
+  # `{ path, system }` of the `icefield` binary that builds the base.
   program,
   # The format of the image that its nodes boot from, or null.
   format,
@@ -19,7 +19,7 @@ let
   inherit (config.networking) firewall;
   inherit (pkgs.stdenv.hostPlatform) system;
 
-  # Unless the program is static, it is made to use the libraries of this system.
+  # A dynamically linked binary is patched to use this system's libraries.
   package = pkgs.stdenv.mkDerivation {
     name = "icefield";
     src =
@@ -53,7 +53,7 @@ in
     openFirewall = lib.mkDefault true;
   };
 
-  # Many nodes share this system, and each keeps its own name.
+  # Many nodes share this system, and each keeps its own hostname.
   networking.hostName = lib.mkIf (!isImported) (lib.mkOverride 1400 "");
 
   assertions =

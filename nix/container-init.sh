@@ -1,5 +1,5 @@
 # shellcheck shell=sh
-# The first process of a NixOS container: it moves onto the state volume, connects systemd to Icefield, and boots the system.
+# PID 1 of a NixOS container: it switches root to the state volume, connects systemd to Icefield, and boots the system.
 #
 #   container-init.sh STORE INIT [VARIABLE]...
 #
@@ -32,7 +32,7 @@ rmdir /run/old-root
 mount --make-rshared /
 
 mkdir -p /run/icefield /run/systemd/system/service.d /run/systemd/system.conf.d /run/systemd/journald.conf.d
-# Only the names are written down, since some values are secrets.
+# Only the names are written to disk, since some values are secrets.
 printf '%s\n' '[Service]' "PassEnvironment=$*" >/run/systemd/system/service.d/icefield.conf
 printf '%s\n' '[Manager]' ShowStatus=no LogColor=no >/run/systemd/system.conf.d/icefield.conf
 printf '%s\n' '[Journal]' ForwardToConsole=yes Storage=volatile RuntimeMaxUse=16M >/run/systemd/journald.conf.d/icefield.conf

@@ -33,7 +33,7 @@ in
   ];
 
   boot.loader.grub.enable = false;
-  # As in microvm.nix, these are loaded unasked: devices from the kernel's command line announce no driver.
+  # As in microvm.nix, these are force-loaded: devices from the kernel command line do not trigger module autoloading.
   boot.initrd.kernelModules = [
     "virtio_mmio"
     "virtio_pci"
@@ -59,7 +59,7 @@ in
     neededForBoot = true;
   };
 
-  # The name, the address and the resolver arrive at the start. Only declared ports reach the guest at all.
+  # The hostname, address and resolver are set at boot. Only declared ports reach the guest at all.
   networking.hostName = lib.mkDefault "";
   networking.useDHCP = false;
   networking.usePredictableInterfaceNames = false;

@@ -1,4 +1,4 @@
-# What a machine needs that boots from an image. It gets its name and its join token from a seed; the image has neither.
+# The module for machines that boot from an image. The hostname and join token come from a seed; the image has neither.
 {
   lib,
   options,
@@ -19,7 +19,7 @@ let
     boot.loader.efi.canTouchEfiVariables = lib.mkImageMediaOverride false;
   };
 
-  # amazon-init would take the seed in the user data for a configuration.nix, and run nixos-rebuild.
+  # amazon-init would mistake the seed in the user data for a configuration.nix, and run nixos-rebuild.
   withoutRebuild.virtualisation.amazon-init.enable = lib.mkDefault false;
 
   bootDisk = "/dev/icefield-boot-disk";
@@ -83,7 +83,7 @@ in
     };
     icefield-qcow2 = disk "qcow2";
     icefield-raw = disk "raw";
-    # NixOS's variant `kexec` is the installer, whose console is root's without a password.
+    # NixOS's `kexec` variant is the installer, which has a passwordless root console.
     icefield-netboot = {
       imports = [
         anyMachine
@@ -96,7 +96,7 @@ in
   # The seed sets the host name and may give an address; all other interfaces use DHCP.
   networking.hostName = lib.mkOverride 900 "";
   networking.useNetworkd = lib.mkDefault true;
-  # Without cloud-init, the seed comes as a credential of systemd, or from the URL on the kernel's command line.
+  # Without cloud-init, the seed comes as a systemd credential, or from the URL on the kernel command line.
   services.cloud-init.enable = lib.mkDefault true;
   services.openssh.enable = lib.mkDefault true;
 }

@@ -56,7 +56,7 @@ let
   # `icefield install` writes the arguments of each unit to this file.
   installed = role: "${state}/icefield-${role}.arguments";
 
-  # A role that is not configured here runs if it was installed. So a base keeps the servers among its nodes.
+  # A role that is not configured here still runs if it was installed, so switching to a base does not stop a server.
   unit =
     role: command: identity: more:
     let
@@ -120,7 +120,7 @@ let
           RuntimeDirectory = "icefield-server";
           StateDirectory = "icefield/server";
           StateDirectoryMode = "0700";
-          # A server that was removed from its cluster.
+          # The exit code of a server that was removed from its cluster.
           RestartPreventExitStatus = 5;
           # Its memory and its files hold keys.
           LimitCORE = 0;
@@ -152,7 +152,7 @@ let
 
   containerTools = lib.optional cfg.agent.containers config.virtualisation.podman.package;
 
-  # It is root, to give builds namespaces and users that own nothing.
+  # It runs as root to sandbox builds in namespaces, under unprivileged users.
   git =
     unit "git" "git serve"
       {
@@ -165,7 +165,7 @@ let
         after = [ "icefield-server.service" ];
         path = with pkgs; [ bash bubblewrap config.nix.package gitMinimal iproute2 slirp4netns util-linux ] ++ containerTools;
         serviceConfig = {
-          # The kernel kills a build when memory runs out, which must not stop the endpoint.
+          # An OOM kill of a build must not stop the endpoint.
           OOMPolicy = "continue";
           LimitCORE = 0;
           ProtectHome = true;
@@ -173,7 +173,7 @@ let
         };
       };
 
-  # It cannot be confined: its replicas would inherit that.
+  # It cannot be sandboxed: its replicas would inherit the restrictions.
   agent =
     unit "agent" "agent"
       {
@@ -198,15 +198,15 @@ let
           ICEFIELD_GUEST_INITRD = "${pkgs.callPackage ./guest-initrd.nix { inherit (config.system) modulesTree; }}/initrd";
         };
         serviceConfig = {
-          # The users of services pass through it to their own directories.
+          # Service users must traverse it to reach their own directories.
           StateDirectory = "icefield";
           StateDirectoryMode = "0711";
-          # Its memory holds secrets. Services can raise the limit for themselves.
+          # No core dumps, since its memory holds secrets. Services can raise the limit for themselves.
           LimitCORE = "0:infinity";
           # Replicas keep running while the agent is replaced.
           KillMode = "process";
           Delegate = true;
-          # A machine of Kubernetes runs no agent.
+          # A Kubernetes node runs no agent.
           SuccessExitStatus = 6;
           RestartPreventExitStatus = 6;
         };
@@ -225,7 +225,7 @@ in
 
     package = mkOption {
       type = types.package;
-      description = "The package with the program.";
+      description = "The Icefield package to use.";
     };
     name = mkOption {
       type = types.str;

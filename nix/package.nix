@@ -1,4 +1,4 @@
-# The program and its add-ons. Their tests start clusters, servers and Nix itself, which a build cannot; ./test runs them.
+# Icefield and its add-ons. Their tests start clusters, servers and Nix itself, which the build sandbox forbids; ./test runs them.
 {
   lib,
   rustPlatform,

@@ -3,7 +3,7 @@
 #
 #   rollback.sh AGENT_DATA PROFILE RUN REBOOT_COMMAND...
 #
-# While a switch is unconfirmed, AGENT_DATA/rollback has one line: the previous system, the new one, the seconds, and an ID.
+# While a switch is unconfirmed, AGENT_DATA/rollback has one line: the previous system, the new one, the timeout in seconds, and an ID.
 set -eu
 order=$1/rollback profile=$2 run=$3
 shift 3
@@ -11,7 +11,7 @@ shift 3
 [ -e "$order" ] || exit 0
 read -r previous new seconds id <"$order"
 
-# The time counts from when this boot first saw the order, because the wall clock may jump.
+# The timeout counts from when this boot first saw the file, because the wall clock may jump.
 IFS=. read -r now _ </proc/uptime
 seen=$run/icefield-rollback-$id
 [ -e "$seen" ] || echo "$now" >"$seen"
@@ -32,5 +32,5 @@ if [ "$(readlink -f "$run/booted-system")" != "$new" ]; then
   timeout 600 "$previous/bin/switch-to-configuration" switch && status=0 || status=$?
 fi
 rm -f "$order"
-# With 4, the system is active, though some of its units have failed.
+# Exit code 4 means that the system is active, though some of its units have failed.
 case $status in 0 | 4) ;; *) exec "$@" ;; esac

@@ -1,4 +1,4 @@
-# Web servers on Amazon EC2 behind a load balancer, with a bucket. docs/clouds.md leads through it.
+# Web servers on Amazon EC2 behind a load balancer, with a bucket. docs/clouds.md walks through it.
 cluster("shop")
 provider("aws", {"region": "eu-central-1"})
 

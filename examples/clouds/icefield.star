@@ -1,4 +1,4 @@
-# A pool in each of four more clouds. Keep the part for yours; docs/clouds.md leads through it.
+# A pool in each of four more clouds. Keep the part for yours; docs/clouds.md walks through it.
 cluster("shop")
 
 # Each cloud has its own image format, with its own drivers and boot loader.

@@ -1,6 +1,6 @@
-# nginx on every machine passes visitors on to `web`, wherever its replicas run. docs/high-availability.md explains it.
+# nginx on every node as a reverse proxy for `web`. See docs/high-availability.md.
 #
-# On your own machine there is room for one such nginx, and port 80 is for root alone. This starts a single node, and the site is
+# Locally, only one nginx can bind the port, and port 80 needs root. This starts a single node, and serves the site
 # at http://localhost:8080:
 #
 #   icefield dev examples/edge --sample 1 -D port=8080

@@ -1,4 +1,4 @@
-# A large fleet, made by loops: 10,000 nodes in ten zones, 200 services with 60,000 replicas.
+# A large generated fleet: 10,000 nodes in ten zones, 200 services with 60,000 replicas.
 #
 #   icefield plan examples/fleet --offline | tail
 #   icefield compile examples/fleet --target nix --out /tmp/fleet
@@ -32,13 +32,13 @@ for at, zone in enumerate(zones):
     )
 
 def sizes(number):
-    """A few kinds of services, as fleets have them: many small ones, some large."""
+    """A typical mix of services: many small ones, some large."""
     return [("250m", "256MiB"), ("500m", "1GiB"), ("1", "2GiB"), ("2", "4GiB")][number % 4]
 
 for number in range(services):
     cpu, memory = sizes(number)
 
-    # Where there is no room for all, the others give way to these.
+    # These preempt the others when capacity runs out.
     gold = number % 10 == 0
     service(
         "service-%d" % number,

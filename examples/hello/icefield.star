@@ -2,13 +2,13 @@
 
 cluster("hello")
 
-# Machines. In `icefield dev` each of them is an agent on your own.
+# Under `icefield dev`, each node is a local agent process.
 for zone in ["a", "b", "c"]:
     node("node-" + zone, cpu = 2, memory = "1GiB", labels = {"zone": zone})
 
 service(
     "web",
-    # $PORT_HTTP and $ICEFIELD_ADDRESS are the replica's own.
+    # $PORT_HTTP and $ICEFIELD_ADDRESS are set per replica.
     run = exec(["python3", "-m", "http.server", "--bind", "$ICEFIELD_ADDRESS", "--directory", "site", "$PORT_HTTP"]),
     replicas = var("replicas", default = 4),
     cpu = "250m",

@@ -1,4 +1,4 @@
-# A database, a migration that runs once it is there, a service that waits for both, and a report each night.
+# A database, a migration that runs once it is ready, a service that waits for both, and a nightly cron job.
 cluster("jobs")
 
 for name in ["a", "b"]:

@@ -1,4 +1,4 @@
-# A whole Kubernetes cluster on NixOS. docs/kubernetes.md leads through it.
+# A whole Kubernetes cluster on NixOS. docs/kubernetes.md walks through it.
 cluster("pods")
 
 endpoint = var("endpoint", default = "10.0.0.2:6443")

@@ -2,7 +2,7 @@
 #
 #   icefield machine create web examples/machines --on qemu
 
-# Emulated machines on a busy computer can be silent for some seconds.
+# Emulated machines on a busy host can miss heartbeats for several seconds.
 cluster("machines", lease = "20s")
 
 base("debian", root = var("root", default = "debian.tar"))

@@ -10,10 +10,10 @@ HTTPD = ["httpd", "-f", "-p", "80", "-h", "/site"]
 def web(name, run, memory):
     service(name, run = run, memory = memory, ports = {"http": dynamic()}, health = http("/", port = "http"), stop_grace = "2s")
 
-# A program of the machine, with files of its own.
+# An executable on the host, with a package of files.
 web("package", exec(["python3", "-m", "http.server", "--bind", "$ICEFIELD_ADDRESS", "$PORT_HTTP"], package = directory("site")), "64MiB")
 
-# A program that Nix builds.
+# A Nix package.
 web("closure", nix(nix_file("web.nix"), ["web"]), "64MiB")
 
 # An image, with Podman.
@@ -22,6 +22,6 @@ web("container", container(BUSYBOX, HTTPD, publish = {"http": 80}, mounts = {"/s
 # The same image in a virtual machine of its own, with QEMU.
 web("machine", container(BUSYBOX, HTTPD, publish = {"http": 80}, mounts = {"/site": directory("site")}, isolation = "vm"), "256MiB")
 
-# A whole NixOS in a virtual machine. Nix downloads several hundred megabytes for it, so it must be asked for: -D nixos=yes
+# A NixOS microVM. It downloads several hundred megabytes, so it is opt-in: -D nixos=yes
 if var("nixos", default = "no") == "yes":
     web("nixos", microvm([nix_file("guest.nix")], publish = {"http": 80}), "512MiB")

@@ -1,4 +1,4 @@
-# Makes a package of a directory with scripts in `bin`. With nixpkgs this would be pkgs.writeScriptBin; the builder that is built into
+# Packages a directory with scripts in `bin`. With nixpkgs this would be pkgs.writeScriptBin; the builder that is built into
 # Nix needs no download, and works in its sandbox.
 directory:
 derivation {

@@ -11,7 +11,7 @@ service("forge",
     ports = {"http": fixed(3000)},
     health = http("/api/healthz", port = "http"))
 
-# Without state, its replicas move freely.
+# Stateless, so its replicas can fail over.
 service("web",
     run = nixos([nix_file("web.nix")], publish = {"http": 80}, ephemeral = True),
     replicas = 2,

@@ -1,11 +1,11 @@
-# A web program that keeps notes in PostgreSQL. docs/first-app.md walks through it.
+# A web app that stores notes in PostgreSQL. docs/first-app.md walks through it.
 
 cluster("notes")
 
 for name in ["one", "two", "three"]:
     node(name, cpu = 2, memory = "2GiB")
 
-# The data is on a volume, so the database stays on its machine.
+# The volume pins the database to its node.
 service("db",
     run = exec(["sh", "$FILE_DB_SH"]),
     files = [file("db.sh", content = text_file("db.sh")), file("password", content = secret("db-password"))],
@@ -33,7 +33,7 @@ service("web",
     env = client,
     replicas = 3,
     ports = {"http": dynamic()},
-    # The page needs the database, so only a server that accepts no connections is restarted.
+    # The page depends on the database, so the liveness check only tests that the port accepts connections.
     health = http("/", port = "http"),
     liveness = tcp("http"),
     update = rolling(deadline = "20s"),
@@ -41,7 +41,7 @@ service("web",
     after = [tables],
 )
 
-# A copy each night, on another machine than the database. It is named after the day of the week, so seven are kept.
+# A nightly backup on a different node. It is named after the day of the week, so seven are kept.
 job("dump",
     run = exec(["sh", "-c", "pg_dump --file \"$VOLUME_DUMPS/$$(date +%a).sql\""]),
     files = [connection],

@@ -1,4 +1,4 @@
-"""Shows all notes, and keeps what it is sent by POST."""
+"""Lists all notes, and stores the body of each POST as a new one."""
 
 import os
 from contextlib import closing

@@ -13,7 +13,7 @@ node("press", base = "cell", cpu = 2, memory = "2GiB")
 switch("hall", ports = ["swp1", "swp2", "swp3", "swp4"])
 link("plc:eth1", "hall:swp1")
 
-# This interface has no gates, so its program gives each frame a launch time.
+# This interface has no gates, so the sender gives each frame a launch time.
 link("press:eth1", "hall:swp2", shaper = "launch-time")
 
 # Kernels without real-time scheduling open their gates late. With offload = True, microseconds would do.

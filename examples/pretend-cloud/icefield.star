@@ -1,4 +1,4 @@
-# A cloud to practise on: Terraform's machines are processes on this computer. docs/clouds.md leads through it.
+# A cloud to practise on: Terraform's machines are processes on this computer. docs/clouds.md walks through it.
 cluster("practice")
 
 own = each_machine("web")

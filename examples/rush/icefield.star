@@ -1,4 +1,4 @@
-# Replicas that arrive before the rush. Start it with:  icefield dev examples/rush
+# Predictive autoscaling ahead of a daily peak. Start it with: icefield dev examples/rush
 #
 # A day lasts two minutes here. From the third one on, `web` is ready in time, and `plain` is not.
 
@@ -11,7 +11,7 @@ day = var("day", default = 120)
 def shop(name, learn):
     service(
         name,
-        # It takes five seconds to start, and refuses more than ten requests a second.
+        # It takes five seconds to start, and rejects requests above ten per second.
         run = exec(["python3", "shop.py", "5"]),
         replicas = auto(min = 2, max = 12, target = {"requests": 7}, scale_down_delay = "8s", day = "%ds" % day, learn = learn),
         cpu = "100m",

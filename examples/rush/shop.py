@@ -1,4 +1,4 @@
-"""A service that is slow to start, and refuses what is beyond its capacity."""
+"""A service that is slow to start, and sheds load beyond its capacity."""
 
 import os, socket, sys, time
 
@@ -25,4 +25,4 @@ while True:
                 counts[status] += 1
             client.sendall(f"HTTP/1.0 {status} -\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode())
         except OSError:
-            pass  # A health check leaves without a word.
+            pass  # A TCP health check disconnects without sending a request.

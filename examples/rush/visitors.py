@@ -1,4 +1,4 @@
-"""Sends the same requests to several services: few at night, and a rush in the middle of each day."""
+"""A load generator that sends the same traffic to several services: low at night, with a midday peak."""
 
 import itertools, json, os, socket, sys, time
 

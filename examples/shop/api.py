@@ -1,4 +1,4 @@
-"""The shop's rules: what can be ordered, and what becomes of an order."""
+"""The shop's business logic: the catalogue and the orders."""
 
 import os
 
@@ -15,7 +15,7 @@ def handle(method, path, body):
     if path == "/orders":
         if body.get("item") not in ITEMS:
             return 400, {"error": "the shop has " + ", ".join(ITEMS)}
-        # This release has a mistake that no health check finds, to try out the dashboard.
+        # A deliberate bug that health checks miss, to demonstrate the dashboard.
         state = "status" if os.environ["RELEASE"] == "faulty" else "state"
         [order] = sql(f"insert into orders (item, {state}) values (?, 'ordered') returning *", body["item"])
         return 200, order

@@ -1,4 +1,4 @@
-"""What the shop's programs share: serving JSON and metrics, finding each other, and asking the store."""
+"""Shared helpers: a JSON server with metrics, service discovery, and a client for the store."""
 
 import hmac
 import json
@@ -12,14 +12,14 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 
 def endpoints(service):
-    """The base URLs of a service's healthy replicas. Icefield keeps the file true, so it is read each time."""
+    """The base URLs of a service's healthy replicas. Icefield updates the file, so it is read each time."""
     path = os.path.join(os.environ["ICEFIELD_ENDPOINTS"], service + ".json")
     with open(path, encoding="utf-8") as file:
         return ["http://%s:%d" % (e["address"], e["ports"]["http"]) for e in json.load(file)]
 
 
 def call(service, path, body=None, password=None):
-    """Asks one replica of a service, and the others in turn if it does not answer."""
+    """Sends a request to one replica of a service, and fails over to the others."""
     urls = endpoints(service)
     random.shuffle(urls)
     headers = {"Authorization": "Bearer " + password} if password else {}
@@ -39,12 +39,12 @@ def call(service, path, body=None, password=None):
 
 
 def sql(statement, *values):
-    """Has the store run a statement; the rows that it gives."""
+    """Runs an SQL statement on the store and returns its rows."""
     return call("store", "/sql", {"statement": statement, "values": values}, password=os.environ["STORE_PASSWORD"])
 
 
 class Durations:
-    """A histogram of requests by their status, in the format of Prometheus. A real program has a library for this."""
+    """A Prometheus histogram of requests by status. A real app would use a client library."""
 
     BOUNDS = [0.005, 0.01, 0.025, 0.05, 0.1, 0.3, 1, 3, float("inf")]
 
@@ -60,7 +60,7 @@ class Durations:
     def text(self):
         name = "http_request_duration_seconds"
         lines = [f"# TYPE {name} histogram"]
-        # A series that is there from the start lets Prometheus see its first request, too.
+        # Initialize the series, so that Prometheus also counts its first request.
         empty = {status: ([0] * len(self.BOUNDS), 0) for status in (200, 500)}
         for status, (counts, total) in (empty | self.by_status).items():
             for bound, count in zip(self.BOUNDS[:-1] + ["+Inf"], counts):
@@ -91,7 +91,7 @@ def serve(handle, password=None):
             except Exception as problem:
                 status, value = 500, {"error": str(problem)}
             durations.add(status, time.monotonic() - start)
-            # Workers ask for orders several times a second.
+            # Workers poll for orders several times a second.
             if status >= 400 or self.path not in ("/take", "/sql"):
                 print(self.command, self.path, status, *([value["error"]] if status >= 400 else []), flush=True)
             if isinstance(value, str) and value.startswith("<"):

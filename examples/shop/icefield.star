@@ -1,10 +1,10 @@
-# A small shop: programs that find each other through the files Icefield gives them, and one that watches the machines.
+# A small shop: services that discover each other through endpoint files, and a daemon that monitors the nodes.
 #
 #   public ──▶ web ──▶ api ──▶ store ◀── migrate       monitor
 #              worker ──┘
 #
-# The store has its orders on a volume, and runs statements for whoever knows its password, a secret. They start in order:
-# the store, the job that makes its tables, then what needs these.
+# The store is a password-protected database with the orders on a volume. The startup order is:
+# the store, the migration job, then their dependents.
 #
 # Start it with `icefield dev examples/shop`, then open https://shop.localhost:8443/ and the dashboard.
 # After `icefield apply examples/shop -D release=faulty`, orders fail.
@@ -13,7 +13,7 @@ load("lib.star", "python", "python_service")
 
 cluster("shop")
 
-# Some of every machine is kept free for the machine itself.
+# Reserve some of each node's capacity for the system.
 reserve = {"cpu": "250m", "memory": "128MiB"}
 
 def machine(name, cpu, memory, zone, tier):
@@ -30,20 +30,20 @@ python_service(
     replicas = var("web", default = 2),
     uses = ["api"],
     env = {"SHOP_TITLE": var("title", default = "The Icefield Shop")},
-    # Nobody sees two titles at once: all new ones start beside the old ones, then discovery switches.
+    # Blue-green, so clients never see two versions at once: all new replicas start, then discovery switches.
     update = blue_green(scale_down_delay = "10s", deadline = "30s"),
 )
 
-# Of a thousand requests, one may fail or be slow.
+# The error budget: one request in a thousand may fail or be slow.
 slo("checkout", service = "web", objective = 99.9, latency = "300ms", window = "30d")
 
-# Nobody knows the password before `icefield secret set store-password`; `icefield dev` makes one up.
+# Set it with `icefield secret set store-password`; `icefield dev` generates one.
 password = {"STORE_PASSWORD": secret("store-password")}
 
-# The orders are in a directory of its machine, which outlives it.
+# The orders are on a local persistent volume.
 python_service("store", tier = "back", replicas = 1, volumes = {"data": volume()}, env = password)
 
-# Runs once for each form that the tables are to have, before anything that needs it.
+# Runs once per schema version, before its dependents.
 migrate = job("migrate",
     run = python("migrate"),
     env = {"SCHEMA": var("schema", default = "1")} | password,
@@ -52,7 +52,7 @@ migrate = job("migrate",
     deadline = "1m",
 )
 
-# One of three goes first, and must do well for five seconds.
+# One of the three replicas is the canary, and must stay healthy for five seconds.
 python_service(
     "api",
     tier = "back",
@@ -63,11 +63,11 @@ python_service(
     update = canary(count = 1, bake_time = "5s", deadline = "30s"),
 )
 
-# What can wait: all of it together gets no more than a core.
+# Batch work shares a quota of one core.
 namespace("batch", cpu = 1)
 
-# Works through the orders, in a zone that has a part of the api, and listens on nothing. On a full machine it gives way to
-# what customers wait for.
+# Processes orders in a zone that has a replica of the api, and has no ports. On a full node it is preempted by
+# customer-facing services.
 service(
     "worker",
     run = python("worker"),
@@ -81,11 +81,11 @@ service(
     priority = -10,
     affinity = [near("api", "zone")],
     spread = [spread("node")],
-    # One can be spared, and a third one may help out meanwhile.
+    # During a rollout, one replica may be unavailable and one may surge.
     update = rolling(max_unavailable = 1, max_surge = 1),
 )
 
-# One on every machine, each with a file of its own that stays there.
+# One replica per node, each with its own volume.
 service(
     "monitor",
     run = python("monitor"),
@@ -95,7 +95,7 @@ service(
     volumes = {"data": volume()},
 )
 
-# The way in for visitors. With a name of your own, such as -D site=shop.example.com, it gets a certificate from Let's Encrypt.
+# The ingress. With your own domain, such as -D site=shop.example.com, it gets a certificate from Let's Encrypt.
 site = var("site", default = "shop.localhost")
 gateway("public",
     on = {"tier": "front"},
@@ -103,7 +103,7 @@ gateway("public",
     tls = "self-signed" if site.endswith(".localhost") else acme("ops@example.com"),
 )
 
-# The machines' own metrics, for a Prometheus. On Debian: -D node_exporter=prometheus-node-exporter
+# Host metrics for Prometheus. On Debian: -D node_exporter=prometheus-node-exporter
 exporter = var("node_exporter", default = "")
 if exporter:
     service(
@@ -117,7 +117,7 @@ if exporter:
         metrics = http("/metrics", port = "http"),
     )
 
-# All calls between the programs are encrypted, and only these are allowed. A Prometheus must reach the exporter directly.
+# Services use mTLS, and only these calls are allowed. Prometheus must reach the exporter directly.
 mesh(mtls = "strict", exclude = ["node-exporter"] if exporter else [])
 allow("public", to = "web")
 allow("web", to = "api", paths = ["/items", "/orders"])

@@ -1,4 +1,4 @@
-# What the shop's web programs have in common.
+# Helpers shared by the shop's web services.
 
 def python(program):
     """Runs PROGRAM.py: with the machine's Python, or on Kubernetes and Nomad in a container."""
@@ -7,7 +7,7 @@ def python(program):
     return container("docker.io/library/python:3.13-slim", ["python3", "/shop/%s.py" % program], mounts = {"/shop": directory(".")})
 
 def python_service(name, tier, replicas, uses = [], after = [], env = {}, volumes = {}, update = rolling(deadline = "30s")):
-    """Runs NAME.py on machines of a tier, with a port, a health check and metrics. What it uses is there before it is."""
+    """Runs NAME.py on the nodes of a tier, with a port, a health check and metrics. It starts after the services that it uses."""
     service(
         name,
         run = python(name),
@@ -22,7 +22,7 @@ def python_service(name, tier, replicas, uses = [], after = [], env = {}, volume
         require = {"tier": tier},
         prefer = [prefer("zone", "a", weight = 1)],
         spread = [spread("zone")],
-        # It moves only where that gains something.
+        # Rebalancing moves it only for a real gain.
         move_cost = 5,
         health = http("/health", port = "http", interval = "1s"),
         update = update,

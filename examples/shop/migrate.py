@@ -1,4 +1,4 @@
-"""Brings the tables of the store to the form that this release needs, one step after the other; a step is taken once."""
+"""Migrates the store's schema to this release's version. Each step runs once."""
 
 import os
 

@@ -1,4 +1,4 @@
-"""Notes how busy its machine is, once a second, in a file that outlives it."""
+"""Records the node's load once a second, in a file on its volume."""
 
 import os
 import time

@@ -1,4 +1,4 @@
-"""A database of one file, for whoever knows its password: runs SQL statements and gives their rows."""
+"""A password-protected single-file database: runs SQL statements and returns their rows."""
 
 import os
 import sqlite3
@@ -8,7 +8,7 @@ from common import serve
 
 lock = threading.Lock()
 path = os.path.join(os.environ["VOLUME_DATA"], "store.db")
-# Each statement by itself, on the disk before it is answered.
+# Autocommit: each statement is durable before the response is sent.
 database = sqlite3.connect(path, check_same_thread=False, isolation_level=None)
 database.row_factory = sqlite3.Row
 

@@ -1,4 +1,4 @@
-"""What customers see."""
+"""The storefront."""
 
 import html
 import os

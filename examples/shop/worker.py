@@ -1,4 +1,4 @@
-"""Takes orders, packs them and says so."""
+"""Claims orders, packs them and reports them as done."""
 
 import os
 import time

@@ -1,8 +1,8 @@
-# A service that runs only where the time is good; see docs/time.md.
+# A service that runs only on nodes with an accurate clock; see docs/time.md.
 
 cluster("time")
 
-# A receiver on USB has no pulse per second, so it is good for tenths of a second.
+# A USB receiver has no PPS signal, so it is only accurate to tenths of a second.
 base("antenna", unmanaged = True, time = gps(device = "/dev/ttyACM0", serve_ntp = ["10.0.0.0/8"]))
 
 node("roof", base = "antenna", cpu = 2, memory = "2GiB")

@@ -1,4 +1,4 @@
-"""Prints what a satellite receiver will say in the next hour, for gpsfake to play."""
+"""Prints a GPS receiver's NMEA sentences for the next hour, for gpsfake to replay."""
 
 import functools, operator, time
 

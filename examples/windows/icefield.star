@@ -1,4 +1,4 @@
-# A Windows machine as a node. docs/windows.md leads through it.
+# A Windows machine as a node. docs/windows.md walks through it.
 cluster("office")
 
 node("desk", address = "192.168.1.20", cpu = 4, memory = "8GiB", machine = wsl())

@@ -1,4 +1,4 @@
-# A nixos() service moves when its machine crashes. Nothing can be built within a test, so the spec names its closure.
+# A nixos() service fails over when its node crashes. Nothing can be built within a test, so the spec names its closure.
 { formCluster, hostPkgs, ... }:
 let
   module = ''{ services.nginx.enable = true; services.nginx.virtualHosts.web.locations."/".return = "200 hello"; }'';
