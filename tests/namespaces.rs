@@ -46,7 +46,7 @@ fn services_of_two_namespaces_share_their_names() {
         let found = until(dns, &format!("_sql._tcp.{host}"), Rtype::SRV, |found| found.len() == 1);
         assert_eq!(found.into_iter().collect::<Vec<_>>(), [format!("0 1 {port} 0.{host}")]);
     }
-    refused(&environment.run(["service", "restart", "web"]), "web can be any of bank/web, shop/web; say which");
+    refused(&environment.run(["service", "restart", "web"]), "web is ambiguous; specify one of bank/web, shop/web");
     refused(&environment.run(["logs", "web/0"]), "bank/web, shop/web");
     environment.ok(["service", "restart", "bank/web/0"]);
     let pid = |status: &Value, name: &str| service(status, name)["replicas"][0]["pid"].clone();

@@ -239,7 +239,7 @@ fn a_secret_reaches_its_node_and_is_nowhere_else() {
         status["services"][1]["rollout"]["state"] == "rolled-back" && all_healthy(status)
     });
     let refused = set(&cluster, &["db-password"], "a\0b");
-    assert!(refused.stderr.contains("web gets db-password as the variable PASSWORD"), "{refused:#?}");
+    assert!(refused.stderr.contains("web uses db-password as the environment variable PASSWORD"), "{refused:#?}");
     let refused = cluster.environment.run(["secret", "rm", "db-password"]);
     assert!(refused.stderr.contains("secret db-password is used by web"), "{refused:#?}");
 

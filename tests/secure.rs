@@ -148,7 +148,7 @@ fn machines_join_and_people_may_do_what_their_role_says() {
     // Users and machines of another cluster are not accepted.
     let other = SecureCluster::start();
     let foreign = other.token(&["auth", "token", "create", "vera", "--role", "viewer"]);
-    refused(&cluster.run_as(&foreign, &["status"]), "does not belong to the authority that the token or --ca names");
+    refused(&cluster.run_as(&foreign, &["status"]), "not issued by the certificate authority pinned by the token or --ca");
     let (status, body) = get_as(&cluster.data("n1"), &other.url("s1"));
     assert!(status == 0 && body.contains("InvalidCertificate"), "{status} {body}");
 
@@ -168,7 +168,7 @@ fn machines_join_and_people_may_do_what_their_role_says() {
 
     // The audit log has all of this, but no secret.
     let audit = cluster.environment.ok(["cluster", "audit"]);
-    for words in ["user fred", "user vera", "join token", "refused: permission denied: restricted to the role admin", "node/n1"] {
+    for words in ["user fred", "user vera", "join token", "rejected: permission denied: restricted to the role admin", "node/n1"] {
         assert!(audit.contains(words), "{words:?} is not in {audit}");
     }
     assert!(cluster.environment.ok(["cluster", "audit", "verify"]).contains("form an intact hash chain"));
@@ -216,7 +216,7 @@ fn tokens_are_rotated_and_revoked() {
     cluster.environment.ok(["auth", "token", "revoke", "vera"]);
     refused(&cluster.run_as(&third, &["status"]), "unknown token");
     refused(&cluster.environment.run(["auth", "token", "revoke", "admin"]), "the only admin");
-    refused(&cluster.run_as("icefield-user.abc", &["status"]), "cut short or mistyped");
+    refused(&cluster.run_as("icefield-user.abc", &["status"]), "truncated or mistyped");
     refused(&cluster.environment.run(["login", &cluster.url("s1"), "--token", &third]), "unknown token");
 }
 
@@ -225,7 +225,7 @@ fn servers_join_and_are_shut_out_when_they_are_removed() {
     let mut cluster = SecureCluster::start();
     let url = cluster.url("s1");
     cluster.server("s2", &["--join", &url]);
-    assert!(cluster.ended("s2").contains("joins with a token"));
+    assert!(cluster.ended("s2").contains("a join token is required"));
     for name in ["s2", "s3"] {
         let token = cluster.token(&["auth", "join-token", "create", "--as-server"]);
         cluster.server(name, &["--join", &url, "--token", &token]);
@@ -350,7 +350,7 @@ fn the_authority_is_rotated_while_all_goes_on() {
     let viewer = cluster.token(&["auth", "token", "create", "vera", "--role", "viewer"]);
     assert_eq!(cluster.run_as(&viewer, &["status"]).code, Some(0));
     let old = fs::read_to_string(cluster.data("s1").join("admin-token")).unwrap();
-    refused(&cluster.run_as(old.trim(), &["status"]), "was rotated since");
+    refused(&cluster.run_as(old.trim(), &["status"]), "the CA was rotated");
     // A rotation that waits for a lost machine can be finished by hand, with a warning.
     cluster.kill("n2");
     cluster.environment.ok(["auth", "ca", "rotate", "--spread", "0s"]);

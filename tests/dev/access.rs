@@ -148,7 +148,7 @@ fn a_cluster_obeys_only_who_has_its_token() {
 
     for command in [&["status"][..], &["logs", "sleeper"], &["apply", file.to_str().unwrap(), "--yes"]] {
         let refused = other.run(command.iter().chain(&["--server", api]));
-        assert!(refused.stderr.contains("obeys only the user who started it"), "{refused:#?}");
+        assert!(refused.stderr.contains("restricted to the user who started it"), "{refused:#?}");
         assert_eq!(refused.code, Some(1));
     }
     let agent = ["agent", "--node", "a", "--address", "127.0.0.1", "--data", "agent", "--server", api];

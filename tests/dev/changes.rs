@@ -78,7 +78,7 @@ fn a_saved_plan_is_applied_only_while_it_is_what_would_happen() {
     environment.ok(["apply".as_ref(), file.as_os_str(), "--yes".as_ref(), "-D".as_ref(), "replicas=5".as_ref()]);
     let late = environment.run(apply);
     assert_eq!(late.code, Some(1), "{late:#?}");
-    assert!(late.stderr.contains("another spec was put in force since it was made"), "{late:#?}");
+    assert!(late.stderr.contains("another spec was applied since it was created"), "{late:#?}");
     assert!(late.stderr.contains("service sleeper differs") && late.stderr.contains("icefield plan"), "{late:#?}");
 
     save("6");
@@ -87,7 +87,7 @@ fn a_saved_plan_is_applied_only_while_it_is_what_would_happen() {
     }
     let late = environment.run(apply);
     assert_eq!(late.code, Some(1), "{late:#?}");
-    assert!(late.stderr.contains("the nodes or the placement have changed since it was made"), "{late:#?}");
+    assert!(late.stderr.contains("the nodes or the placement have changed since it was created"), "{late:#?}");
     assert!(late.stderr.contains("cordoned: marked unschedulable"), "{late:#?}");
     for node in ["a", "b", "c"] {
         environment.ok(["node", "uncordon", node]);

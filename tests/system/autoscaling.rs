@@ -64,7 +64,7 @@ fn replicas_follow_the_load_within_their_bounds_and_people_stay_in_charge() {
     wait_for("the same number", || environment.ok(["status"]).contains("3/3 auto 1-4"));
 
     load("-30");
-    says("there are no measurements for its target");
+    says("no metrics for its target");
     assert_eq!(service(&cluster.status(), "web")["desired"], 3);
     load("'fail'");
     std::thread::sleep(std::time::Duration::from_secs(6));
@@ -73,7 +73,7 @@ fn replicas_follow_the_load_within_their_bounds_and_people_stay_in_charge() {
     says("its load needs more replicas than its max");
     until_it_has(&cluster, 4);
     environment.ok(["apply", "--yes", "--no-wait", "-D", "v=2", "-D", "max=8"]);
-    says("to 5 replicas: no node or quota has room for more");
+    says("to 5 replicas: not enough node capacity or quota for more");
 
     // The next leader goes on.
     let leader = cluster.status()["leader"].clone();
@@ -84,14 +84,14 @@ fn replicas_follow_the_load_within_their_bounds_and_people_stay_in_charge() {
 
     environment.ok(["service", "scale", "web", "3"]);
     wait_for("the reason", || {
-        environment.run(["service", "forecast", "web"]).stdout.contains("`icefield service scale` has set its number")
+        environment.run(["service", "forecast", "web"]).stdout.contains("pinned by `icefield service scale`")
     });
     assert_eq!(service(&cluster.status(), "web")["desired"], 3);
     environment.ok(["service", "scale", "web", "--reset", "--no-wait"]);
     until_it_has(&cluster, 2);
     environment.ok(["apply", "--yes", "-D", "v=2", "-D", "mode=recommend"]);
     load("40");
-    says("4 replicas are proposed instead of 2");
+    says("recommends 4 replicas instead of 2");
     assert_eq!(service(&cluster.status(), "web")["desired"], 2);
     cluster.stop();
 }
@@ -109,7 +109,7 @@ fn after_two_days_replicas_are_ordered_before_the_rush() {
     }
     wait_for("a forecast", || {
         std::thread::sleep(std::time::Duration::from_millis(500));
-        events(&environment).contains("earlier days say that the load will need them within")
+        events(&environment).contains("the forecast expects the load to need them within")
     });
     // A plan is outdated by each change of the number, and there is nothing to reserve during a rush.
     wait_for("room for the next rush", || {

@@ -206,7 +206,7 @@ fn a_node_goes_back_on_request() {
     assert_eq!(leads_to(&fleet.root("n2").join("profiles/system")), v1);
     assert_eq!(leads_to(&fleet.root("n1").join("profiles/system")), fleet.system("v2"));
     let wrong = fleet.cluster.environment.run(["node", "history", "n9"]);
-    assert!(wrong.code == Some(1) && wrong.stderr.contains("there is no node n9"), "{wrong:#?}");
+    assert!(wrong.code == Some(1) && wrong.stderr.contains("node n9 not found"), "{wrong:#?}");
     fleet.cluster.environment.ok(["rollout", "undo", "base/std"]);
     fleet.cluster.until("all are back", &["rollout", "status", "base/std", "--json"], |answer| {
         answer["bases"][0]["rollout"]["state"] == "rolled-back"

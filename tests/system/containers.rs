@@ -52,7 +52,7 @@ fn a_private_image_is_pinned_and_pulled_once() {
     node.ok(&["apply", "--yes"]);
     let log = || node.cluster.environment.run(["logs", "web/0", "--tail", "1"]).stdout;
     wait_for("the first image", || log() == "first\n");
-    assert!(node.ok(&["cluster", "audit"]).contains("gave a login from registry"));
+    assert!(node.ok(&["cluster", "audit"]).contains("read registry credentials from registry"));
 
     // The tag moves. Replicas stay with their digest until the next apply, which needs the image's own stop signal to be quick.
     registry.push("shop/web", "1", &saying("second"));
@@ -150,7 +150,7 @@ fn hostile_tar(name: &str, kind: tar::EntryType) -> Vec<u8> {
 fn a_hostile_archive_is_refused() {
     let environment = TestEnvironment::new();
     for (name, kind, reason) in
-        [("../../escaped", tar::EntryType::Regular, "leads out of it"), ("mem", tar::EntryType::Char, "neither a file")]
+        [("../../escaped", tar::EntryType::Regular, "escapes the archive root"), ("mem", tar::EntryType::Char, "neither a file")]
     {
         fs::write(environment.path("image.tar"), hostile_tar(name, kind)).unwrap();
         assert!(refused(&environment, "archive(\"image.tar\")").contains(reason), "{name}");
@@ -208,7 +208,7 @@ fn settings_hold_and_broken_containers_leave_the_others_alone() {
     let good = node.healthy("good");
     drop(neighbour);
     node.says("garbage", "cannot unpack its image");
-    node.says("escape", "a layer has \"../../escaped\", which leads out of it");
+    node.says("escape", "layer entry \"../../escaped\" escapes the layer root");
     node.says("nested", "cannot mount /site/cache: the directory at /site is read-only, and has no cache");
     node.says("etc", "cannot mount /etc as a whole");
     node.says("missing", "\"nope\": executable file not found");

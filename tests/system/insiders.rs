@@ -188,7 +188,7 @@ fn who_reads_secrets_is_written_down_and_who_may_no_longer_read_is_cut_off() {
     };
     has("user admin", "backup", "done");
     has("user admin", "backup-key", "done");
-    has("node n1", "node-secrets", "gave db version ");
+    has("node n1", "node-secrets", "read db version ");
     has("server s1", "admin-token", "done");
     let last = &entries.last().unwrap()["hash"];
     let mut numbers = Vec::new();

@@ -130,7 +130,7 @@ fn a_token_of_a_pool_opens_nothing_else() {
         (request(&token, Some("db-3"), "a"), "has no node db-3"),
         (request(&token, None, "a\nb"), "zone"),
         (as_server, "not a server"),
-        (request(&cluster.token(&["auth", "join-token", "create"]).parse().unwrap(), None, "a"), "needs a name"),
+        (request(&cluster.token(&["auth", "join-token", "create"]).parse().unwrap(), None, "a"), "name is required"),
     ] {
         let answer = answer(request);
         assert!(answer.contains(refusal), "{answer}");
@@ -173,7 +173,7 @@ fn a_seed_makes_one_node_however_often_it_is_used() {
     // The servers come later.
     cluster.kill("s1");
     boot(&mut cluster, "first", "web-1");
-    until_says(&cluster, "first", "no server of the cluster answers", 1);
+    until_says(&cluster, "first", "cannot reach any server of the cluster", 1);
     cluster.server("s1", &[]);
     cluster.until_heard(&["web-1"]);
 

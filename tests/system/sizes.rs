@@ -178,7 +178,7 @@ fn errors_of_a_disk_become_a_risk_of_the_node() {
             format!(r#"{{"replicas": [], "hardware": {{"memory_errors": 0, "disk_errors": {errors}, "clock": 0}}}}"#);
         let (code, answer) = request_with(&url, "POST", &cluster.authorization(), &sample);
         assert_eq!(code, 200, "{answer}");
-        environment.ok(["status"]).contains("risk of failing: errors of a disk")
+        environment.ok(["status"]).contains("risk of failure: disk errors")
     });
     environment.write("icefield.star", text);
     environment.ok(["apply", "--yes"]);

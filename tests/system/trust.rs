@@ -126,12 +126,12 @@ fn whoever_has_the_authoritys_key_can_pass_for_nobody() {
     }
     assert!(tries > 0);
     let audit = cluster.environment.ok(["cluster", "audit", "-n", "1000"]);
-    assert!(audit.contains("nobody (claims to be server/s2)"), "{audit}");
+    assert!(audit.contains("anonymous (claims to be server/s2)"), "{audit}");
     assert!(audit.lines().any(|line| line.contains("server s2") && line.contains("renew")), "{audit}");
 
     // A real server may act only for itself.
     let own = Client::over(http(held(&cluster.data("s2")).bundle, held(&cluster.data("s2")).credential), [url]);
-    assert!(refusal(run(own.move_server("s1", &evil))).contains("a server speaks only for itself"));
+    assert!(refusal(run(own.move_server("s1", &evil))).contains("a server can only act on its own behalf"));
     let nowhere = ServerMove { api: "https://s2@evil.example".into() };
     assert!(refusal(run(own.move_server("s2", &nowhere))).contains("invalid server URL"));
 }
@@ -244,7 +244,7 @@ fn a_backup_without_its_key_becomes_a_cluster_with_another_authority() {
     let data = cluster.data("s8");
     let misnamed = ["server", "--name", "s1", "--listen", &address, "--data", data.to_str().unwrap()];
     let misnamed = cluster.environment.run(misnamed);
-    assert!(misnamed.stderr.contains("belongs to server s8, and this is server s1"), "{misnamed:#?}");
+    assert!(misnamed.stderr.contains("belongs to server s8, but this is server s1"), "{misnamed:#?}");
     cluster.server("s8", &[]);
     let url = cluster.url("s8");
     wait_for("its people", || cluster.run_as(&vera, &["--server", &url, "status"]).code == Some(0));
@@ -260,7 +260,7 @@ fn a_backup_without_its_key_becomes_a_cluster_with_another_authority() {
     let token = fs::read_to_string(token).unwrap();
     wait_for("the login", || cluster.environment.run(["login", &url, "--token", token.trim()]).code == Some(0));
     let refused = cluster.run_as(&vera, &["--server", &url, "status"]);
-    assert!(refused.stderr.contains("does not belong to the authority"), "{refused:#?}");
+    assert!(refused.stderr.contains("not issued by the certificate authority pinned"), "{refused:#?}");
     let vera = cluster.token(&["auth", "token", "rotate", "vera"]);
     assert_eq!(cluster.run_as(&vera, &["--server", &url, "status"]).code, Some(0));
     let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
@@ -278,6 +278,6 @@ fn an_agent_leaves_the_directory_of_a_server_alone() {
     let arguments = ["agent", "--node", "n1", "--address", "127.77.0.1", "--server", &url, "--join", &token, "--data"];
     let refused =
         cluster.environment.run(arguments.into_iter().chain([directory.to_str().unwrap()]).collect::<Vec<_>>());
-    assert!(refused.code == Some(1) && refused.stderr.contains("is the directory of server/s1"), "{refused:#?}");
+    assert!(refused.code == Some(1) && refused.stderr.contains("belongs to server/s1"), "{refused:#?}");
     assert_eq!(fs::read(directory.join("identity.pem")).unwrap(), identity);
 }

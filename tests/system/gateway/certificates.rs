@@ -25,7 +25,7 @@ fn a_certificate_from_a_secret_is_replaced_without_a_restart() {
     let starlark = r#"gateway("public", http = dynamic(), https = dynamic(), tls = secret("site"), routes = [route("a.test", to = "web")])"#;
     let cluster = DevCluster::start(&environment, &declare(&environment, starlark), None);
     let gateways = Entrance::all(&cluster, "public");
-    let cause = "it has no certificate as PEM";
+    let cause = "no PEM certificate found";
     wait_for("the condition", || environment.ok(["status"]).contains(cause));
     for name in ["first", "second"] {
         let certificate = self_signed(&environment, name, "DNS:a.test");
@@ -47,7 +47,7 @@ fn a_certificate_from_a_secret_is_replaced_without_a_restart() {
     let file = environment.write("both", &mismatched.concat());
     let refused = environment.run(["secret", "set", "site", "--file", file.to_str().unwrap()]);
     assert!(
-        refused.code == Some(1) && refused.stderr.contains("does not belong to its first certificate"),
+        refused.code == Some(1) && refused.stderr.contains("does not match the first certificate"),
         "{refused:#?}"
     );
     assert_eq!(Entrance::of(&cluster, "public").replica["pid"], gateways[0].replica["pid"]);
@@ -135,7 +135,7 @@ site("elsewhere", "four.test", "http")"#
         });
     }
     wait_for("the reason of the failure", || {
-        events().contains("no certificate for four.test; the next attempt is in 1 min: the authority says")
+        events().contains("cannot obtain a certificate for four.test, retrying in 1 min: the ACME server returned an error")
     });
 
     // The next leader renews them with the same account.

@@ -103,7 +103,7 @@ telemetry(interval = "1s", alerts = [
     let (head, alert) = find("firing").unwrap();
     assert!(
         head.contains("authorization: anna:hunter2")
-            && alert["text"].as_str().unwrap().contains("its objective checkout (99%)"),
+            && alert["text"].as_str().unwrap().contains("its SLO checkout (99%)"),
         "{alert}"
     );
     wait_for("the mail", || mail.lock().contains("Subject: [c] page: error-budget-burn"));
@@ -114,7 +114,7 @@ telemetry(interval = "1s", alerts = [
     environment.write("errors", "0");
     wait_for("the end of the alert", || find("resolved").is_some());
     let events = environment.ok(["events"]);
-    assert!(events.contains("is back on course") && events.contains("touch is not among the programs"), "{events}");
+    assert!(events.contains("is back on track") && events.contains("touch is not an allowed executable"), "{events}");
     assert!(!environment.path("forbidden").exists() && !events.contains("hunter2"));
 }
 
@@ -208,6 +208,6 @@ fn a_collector_gets_metrics_and_the_trace_of_an_apply_down_to_the_process() {
     wait_for("a process outside of the trace", || printed() == "trace None\n");
 
     collector.set(Mood::Busy);
-    wait_for("the event", || environment.ok(["events"]).contains("metrics do not reach the collector"));
+    wait_for("the event", || environment.ok(["events"]).contains("cannot export metrics to the collector"));
     cluster.stop();
 }

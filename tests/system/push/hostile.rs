@@ -68,7 +68,7 @@ fn hostile_repositories_are_refused() {
     refused(&tree(&eve, &[("160000", "vendor", &commit(&inner))]), "vendor is a submodule");
 
     let good = commit(&tree(&eve, &[("100644", "icefield.star", &blob(""))]));
-    eve.refused("shop", &format!("{good}:refs/heads/--upload-pack=x"), "the name of a branch");
+    eve.refused("shop", &format!("{good}:refs/heads/--upload-pack=x"), "a branch name must");
     eve.refused("shop", &format!("{good}:refs/tags/v1 {good}:refs/replace/{good}"), "only branches");
     eve.refused("../../etc", &format!("{good}:refs/heads/main"), "invalid repository name");
     let pack = eve

@@ -19,7 +19,7 @@ fn a_template_with_huge_constants_is_rejected_and_audited() {
     fleet.apply("bank", r#"program("db")"#);
     fleet
         .cluster
-        .until("it is audited", &["cluster", "audit", "--json"], |log| log.to_string().contains("the spec has a problem"));
+        .until("it is audited", &["cluster", "audit", "--json"], |log| log.to_string().contains("the spec has 1 error"));
 }
 
 #[test]

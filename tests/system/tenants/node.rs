@@ -51,7 +51,7 @@ fn a_tenant_cannot_publish_an_input_addressed_path() {
     let contents = json!({"nar_hash": format!("sha256:{}", "0".repeat(52)), "nar_size": 120, "references": []});
     let response =
         Fleet::start("").request("shop", "/v1/closures", Some(&json!({"root": path, "paths": {path: contents}})));
-    assert!(response.0 == 403 && response.1.contains("deploy by `git push`"), "{response:?}");
+    assert!(response.0 == 403 && response.1.contains("deploy with `git push`"), "{response:?}");
 }
 
 #[test]
@@ -87,7 +87,7 @@ fn an_import_writes_through_no_symlink() {
     environment.write("in/two", "");
     symlink("..", environment.path("in/data/up")).unwrap();
     output(Command::new("tar").args(["-cf", "../up.tar", "data", "data/up/two"]).current_dir(environment.path("in")));
-    assert_has(&fleet.run("shop", &["volume", "import", "db/0", "up.tar"]).stderr, &["through a symlink"]);
+    assert_has(&fleet.run("shop", &["volume", "import", "db/0", "up.tar"]).stderr, &["traverses a symlink"]);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use serde_json::json;
 use super::{CANARY, Fleet};
 
 /// The operations that may name the services of others.
-const DISCOVERY: [&str; 4] = ["spec", "past-spec", "endpoints", "endpoints-of-all"];
+const DISCOVERY: [&str; 4] = ["spec", "past-spec", "endpoints", "all-endpoints"];
 
 /// Returns the path of an operation, with parameters that name what `bank` has.
 fn aimed_at_bank(path: &str, version: &str) -> String {
@@ -74,7 +74,7 @@ fn the_hash_of_anothers_image_is_not_enough_to_run_it() {
     fleet.apply("bank", r#"boxed("db", replicas = 0)"#);
     let unit = fleet.spec("bank")["services"]["bank/db"]["unit"].take();
     let (status, body) = fleet.apply_unit(unit.clone());
-    assert!(status == 403 && body.contains("you have not sent"), "{status}: {body}");
+    assert!(status == 403 && body.contains("you have not uploaded"), "{status}: {body}");
     // Whoever has the same files may send them.
     fleet.apply("shop", r#"boxed("web", replicas = 0)"#);
     assert_eq!(fleet.apply_unit(unit).0, 200);

@@ -174,12 +174,12 @@ mod tests {
         let file = |records: &[(&str, &[u8])], name: &str| entry(records, name, EntryType::Regular, b"text");
         let large = entry(&[], "a", EntryType::Regular, &vec![0; 2 << 20]);
         for (layer, reason) in [
-            (file(&[], "a/../../b"), "leads out"),
-            (file(&[("path", b"../b")], "a"), "leads out"),
-            (entry(&[("linkpath", b"../b")], "a", EntryType::Link, b""), "leads out"),
+            (file(&[], "a/../../b"), "escapes"),
+            (file(&[("path", b"../b")], "a"), "escapes"),
+            (entry(&[("linkpath", b"../b")], "a", EntryType::Link, b""), "escapes"),
             (file(&[("GNU.sparse.major", b"1")], "a"), "sparse"),
             (file(&[("comment", &vec![b'a'; 300 << 10])], "a"), "too long"),
-            (large[..2_000].to_vec(), "cut off"),
+            (large[..2_000].to_vec(), "truncated"),
             (zstd::encode_all(&large[..], 1).unwrap(), "more than 1 MiB"),
         ] {
             assert!(cleaned(&layer).unwrap_err().contains(reason), "{reason}");

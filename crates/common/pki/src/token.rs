@@ -179,7 +179,7 @@ mod tests {
     #[test]
     fn says_which_kind_it_is() {
         let found = join().reveal().parse::<UserToken>().unwrap_err();
-        assert_eq!(found.to_string(), "this is a join token, and a user token is wanted here");
+        assert_eq!(found.to_string(), "expected a user token, got a join token");
         let foreign = "K10f3a::server:1234".parse::<UserToken>().unwrap_err();
         assert_eq!(foreign, InvalidToken::Foreign { wanted: "user" });
     }

@@ -117,5 +117,5 @@ await icefield("auth", "token", "revoke", (await icefield("auth", "token", "list
 await assert.rejects(as("bert", ["status"]), /revoked/);
 
 const audit = await icefield("cluster", "audit", "-n", "100");
-assert.match(audit, /refused: no role binding matches mallory/);
+assert.match(audit, /rejected: no role binding matches mallory/);
 assert.match(audit, /sso-ci-shop-.*repo:acme\/shop.*logged in as deployer of shop/);

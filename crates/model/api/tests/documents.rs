@@ -13,6 +13,6 @@ fn the_openapi_document_is_up_to_date() {
     let committed = std::fs::read_to_string(&path).unwrap_or_default();
     assert!(
         committed == made,
-        "docs/openapi.json is not what the code makes; write it anew by: UPDATE_SCHEMAS=1 cargo test -p icefield-api --test documents"
+        "docs/openapi.json is out of date; regenerate it with: UPDATE_SCHEMAS=1 cargo test -p icefield-api --test documents"
     );
 }

@@ -78,7 +78,7 @@ fn a_text_that_doubles() {
 fn steps_that_take_long() {
     let slow = r#"{% set n=namespace(x="aaaaaaaa") %}{% for i in range(21) %}{% set n.x=n.x~n.x %}{% endfor %}
         {% for i in range(100000) %}{% set y=n.x~"" %}{% endfor %}"#;
-    assert_eq!(failure(&[slow]), (0, "the template takes longer than 5 s".into()));
+    assert_eq!(failure(&[slow]), (0, "the template timed out after 5 s".into()));
 }
 
 fn failures_never_leak_secrets() {
@@ -88,7 +88,7 @@ fn failures_never_leak_secrets() {
     }
     let missing = TemplateWorker::new(vec!["/nonexistent/worker".into()]);
     let (_, error) = missing.render(&data(), &[""]).unwrap_err();
-    assert!(error.message.contains("cannot be started"), "{error}");
+    assert!(error.message.contains("cannot start the worker"), "{error}");
 }
 
 /// Returns a spec with one service that has these templates.

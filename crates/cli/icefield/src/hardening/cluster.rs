@@ -84,7 +84,7 @@ fn quotas(spec: Option<&Spec>) -> Finding {
 fn backups(facts: &ClusterFacts, now: Timestamp) -> Finding {
     const TITLE: &str = "A recent backup and its decryption key exist";
     let last = |operation: &str| {
-        let mut done = facts.audit.iter().rev().filter(|entry| !entry.facts.outcome.starts_with("refused"));
+        let mut done = facts.audit.iter().rev().filter(|entry| !entry.facts.outcome.starts_with("rejected"));
         done.find(|entry| entry.facts.operation == operation).map(|entry| entry.facts.at)
     };
     let mut details = Vec::new();
@@ -173,7 +173,7 @@ mod tests {
         assert_eq!(outcome(vec![done("ca-rotate", NOW - DAY), done("backup", NOW)]), Outcome::Pass);
         assert_eq!(outcome(vec![done("backup", NOW - DAY), done("ca-rotate", NOW)]), Outcome::Warn);
         let mut refused = done("backup", NOW);
-        refused.facts.outcome = "refused: permission denied: restricted to the role admin".into();
+        refused.facts.outcome = "rejected: permission denied: restricted to the role admin".into();
         assert_eq!(outcome(vec![refused]), Outcome::Warn);
     }
 

@@ -92,13 +92,13 @@ async fn reqwest_says_why_it_refuses() {
     let url = serve(server_config(&shop.bundle, &shop.credential(server("s1")))).await;
     let error = get(joining_config(other.authority.fingerprint()), &url).await.unwrap_err();
     let text = explain(&error).unwrap();
-    assert!(text.contains("does not belong to the authority that the token or --ca names"), "{text}");
+    assert!(text.contains("not issued by the certificate authority pinned by the token or --ca"), "{text}");
 
     let n1 = shop.credential(node("n1"));
     let text = async |config| explain(&get(config, &url).await.unwrap_err()).unwrap();
     let foreign = text(client_config(&other.bundle, None, ExpectedPeer::Server)).await;
-    assert!(foreign.contains("not trusted here"), "{foreign}");
+    assert!(foreign.contains("unknown certificate authority"), "{foreign}");
     let wrong = text(client_config(&shop.bundle, Some(&n1), ExpectedPeer::Node(name("n2")))).await;
-    assert!(wrong.contains("not the one that was expected"), "{wrong}");
+    assert!(wrong.contains("not the expected machine"), "{wrong}");
     assert_eq!(explain(&std::io::Error::other("no TLS")), None);
 }

@@ -23,7 +23,7 @@ fn a_ca_with_a_mismatched_key_is_rejected() {
     let [mut one, two] = [authority(), authority()].map(|authority| serde_json::to_value(authority).unwrap());
     one["key"] = two["key"].clone();
     let error = serde_json::from_value::<CertificateAuthority>(one).unwrap_err();
-    assert!(error.to_string().contains("not the one that the certificate was issued for"), "{error}");
+    assert!(error.to_string().contains("does not match the certificate"), "{error}");
 }
 
 #[test]
@@ -38,7 +38,7 @@ fn a_certificate_names_whom_it_was_issued_for() {
         assert_eq!(identity.to_string().parse(), Ok(identity));
     }
     let error = Identity::of(cluster.authority.certificate().der()).unwrap_err();
-    assert!(error.to_string().contains("no alternative names"), "{error}");
+    assert!(error.to_string().contains("no subject alternative names"), "{error}");
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn a_peer_cannot_claim_another_authority_than_its_own() {
     let [own, other] = [(); 2].map(|()| Cluster::new().credential(node("n1")).chain().certificates().to_vec());
     assert!(Chain::of_peer(&own).is_ok());
     let error = Chain::of_peer(&[own[0].clone(), other[1].clone()]).unwrap_err();
-    assert!(error.to_string().contains("its authority has not issued it"), "{error}");
+    assert!(error.to_string().contains("not issued by the chain's CA"), "{error}");
 }
 
 #[test]
@@ -123,7 +123,7 @@ fn a_request_must_be_signed_with_a_key_on_p256() {
     let mut der = pem::parse(request.as_pem()).unwrap().into_contents();
     *der.last_mut().unwrap() ^= 1;
     let forged = SigningRequest::from_pem(pem::encode(&pem::Pem::new("CERTIFICATE REQUEST", der)));
-    assert_eq!(issue(&forged), PkiError::RejectedRequest("its signature is wrong"));
+    assert_eq!(issue(&forged), PkiError::RejectedRequest("invalid signature"));
     assert!(matches!(issue(&SigningRequest::from_pem("")), PkiError::RejectedRequest(_)));
     assert!(matches!(issue(&SigningRequest::from_pem("A".repeat(1 << 20))), PkiError::RejectedRequest(_)));
 }

@@ -129,7 +129,7 @@ impl fmt::Display for Caller {
             Self::Server(name) => write!(f, "server {name}"),
             Self::Node(name) => write!(f, "node {name}"),
             Self::User { name, .. } => write!(f, "user {name}"),
-            Self::Anonymous(_) => f.write_str("nobody"),
+            Self::Anonymous(_) => f.write_str("anonymous"),
         }
     }
 }

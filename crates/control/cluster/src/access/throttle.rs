@@ -35,7 +35,7 @@ impl RejectionThrottle {
     /// Counts a refusal. Returns `None` if it is not to be logged, otherwise the number of refusals of the same caller
     /// that were not logged since the last one that was.
     pub fn admit(&mut self, who: &str, operation: &str, now: Timestamp) -> Option<u64> {
-        // Only the name of an unrecognised caller has a slash: `nobody (claims to be node/n1)`.
+        // Only the name of an unrecognised caller has a slash: `anonymous (claims to be node/n1)`.
         let who = who.split_once('/').map_or(who, |(kind, _)| kind);
         if self.callers.len() >= Self::MAX_CALLERS && !self.callers.contains_key(who) {
             self.callers.retain(|_, refused| refused.held_back > 0 || !refused.all.is_full(now));
@@ -89,12 +89,12 @@ mod tests {
     fn certificates_for_any_number_of_names_share_an_allowance() {
         let mut throttle = RejectionThrottle::default();
         let through = (0..5_000).filter(|at| {
-            let who = format!("nobody (claims to be node/n{at})");
+            let who = format!("anonymous (claims to be node/n{at})");
             throttle.admit(&who, &format!("o{}", at % 50), time(1_000)).is_some()
         });
         assert_eq!(through.count(), 20);
         assert_eq!(throttle.callers.len(), 1);
-        assert_eq!(throttle.admit("nobody (claims to be server/s1)", "backup", time(1_000)), Some(0));
+        assert_eq!(throttle.admit("anonymous (claims to be server/s1)", "backup", time(1_000)), Some(0));
     }
 
     #[test]

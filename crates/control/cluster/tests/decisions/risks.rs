@@ -39,7 +39,7 @@ fn traffic_leaves_first_and_then_replicas_but_only_if_that_is_asked_for() {
     world.until(10_000, |world| world.state.placed.on_node("n1").count() == 0 && world.is_settled());
     world.run(1_000);
     assert_eq!((weights(&world), world.fewest), (vec![None; 3], 2));
-    assert!(world.messages().iter().any(|message| message.contains("n1 has a high risk of failing: errors of a disk")));
+    assert!(world.messages().iter().any(|message| message.contains("n1 has a high risk of failure: disk errors")));
 }
 
 #[test]

@@ -11,9 +11,9 @@ use super::limits;
 /// Marks the response of a server that could not complete a request because it does not lead, or no longer led when the
 /// request was done. The request may be sent again, because its idempotency key ensures that it is carried out only
 /// once. The header's value says if it may have been carried out already.
-const RETRY: HeaderName = HeaderName::from_static("icefield-again");
-const NOT_APPLIED: HeaderValue = HeaderValue::from_static("not-done");
-const MAYBE_APPLIED: HeaderValue = HeaderValue::from_static("perhaps-done");
+const RETRY: HeaderName = HeaderName::from_static("icefield-retry");
+const NOT_APPLIED: HeaderValue = HeaderValue::from_static("not-applied");
+const MAYBE_APPLIED: HeaderValue = HeaderValue::from_static("maybe-applied");
 
 /// The reason why a request failed, as its sender gets it.
 #[derive(Debug)]

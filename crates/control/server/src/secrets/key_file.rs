@@ -125,7 +125,7 @@ mod tests {
         let data_dir = tempfile::tempdir().unwrap();
         let file = KeyFile::of(data_dir.path());
         fs::write(file.path(), "junk").unwrap();
-        assert!(file.read().unwrap_err().to_string().contains("holds no key"));
+        assert!(file.read().unwrap_err().to_string().contains("contains no valid key"));
         let key = file.open().unwrap();
         assert_eq!(file.read().unwrap().unwrap().public(), key.public());
         assert_eq!(fs::read_to_string(data_dir.path().join("secrets.key.damaged")).unwrap(), "junk");

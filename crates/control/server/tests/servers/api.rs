@@ -45,28 +45,28 @@ fn bad_requests_are_told_what_is_wrong() {
         Some(serde_json::json!({"basis": basis, "solver": solver, "layout": [node]}).to_string().into_bytes())
     };
     let cases = [
-        ("POST", "/v1/apply", None, ErrorCode::Invalid, "not what this operation takes: EOF"),
+        ("POST", "/v1/apply", None, ErrorCode::Invalid, "invalid request body: EOF"),
         ("POST", "/v1/apply", Some(b"{".to_vec()), ErrorCode::Invalid, "line 1 column 1"),
         ("POST", "/v1/apply", Some(vec![0xff; 100]), ErrorCode::Invalid, "line 1 column 1"),
         ("POST", "/v1/apply", Some(b"{\"spec\": {}}".to_vec()), ErrorCode::Invalid, "missing field"),
         ("POST", "/v1/apply", Some(b"{\"spec\": {}, \"x\": 1}".to_vec()), ErrorCode::Invalid, "column"),
         ("POST", "/v1/apply", deep(), ErrorCode::Invalid, "column"),
-        ("POST", "/v1/apply", apply(&broken), ErrorCode::InvalidSpec, "the spec has a problem"),
-        ("POST", "/v1/plan", apply(&broken), ErrorCode::InvalidSpec, "the spec has a problem"),
+        ("POST", "/v1/apply", apply(&broken), ErrorCode::InvalidSpec, "the spec has 1 error"),
+        ("POST", "/v1/plan", apply(&broken), ErrorCode::InvalidSpec, "the spec has 1 error"),
         ("POST", "/v1/apply", apply(&large), ErrorCode::Unplaced, "web/80 to web/4999: cpu excludes 2 nodes"),
         ("POST", "/v1/nodes/n1", Some(b"\"explode\"".to_vec()), ErrorCode::Invalid, "explode"),
         ("POST", "/v1/nodes/n1", Some(b"\"drain\"".to_vec()), ErrorCode::NotFound, "node n1 not found"),
         ("POST", "/v1/nodes/N_1", Some(b"\"drain\"".to_vec()), ErrorCode::Invalid, "is not a name"),
-        ("POST", "/v1/nodes/n1/heartbeat", Some(b"[]".to_vec()), ErrorCode::Invalid, "the body is a list"),
-        ("POST", "/v1/ca", Some(b" []".to_vec()), ErrorCode::Invalid, "the body is a list"),
+        ("POST", "/v1/nodes/n1/heartbeat", Some(b"[]".to_vec()), ErrorCode::Invalid, "must not be a JSON array"),
+        ("POST", "/v1/ca", Some(b" []".to_vec()), ErrorCode::Invalid, "must not be a JSON array"),
         ("GET", "/v1/nodes/n1/config?after=x", None, ErrorCode::Invalid, "after"),
         ("GET", "/v1/status?afer=1", None, ErrorCode::Invalid, "afer"),
         ("GET", "/v1/services/web/explain", None, ErrorCode::NotFound, "no service web"),
         ("GET", "/v1/services/web/replicas/0/logs", None, ErrorCode::NotFound, "web/0"),
         ("GET", "/v1/services/web/replicas/-1/logs", None, ErrorCode::Invalid, "-1"),
         ("POST", "/v1/rebalance", Some(b"{}".to_vec()), ErrorCode::Conflict, "no spec has been applied yet"),
-        ("POST", "/v1/rebalance", Some(b"{\"seconds\": 0}".to_vec()), ErrorCode::Invalid, "it may be from 1 to 60"),
-        ("POST", "/v1/rebalance", Some(b"{\"seconds\": 61}".to_vec()), ErrorCode::Invalid, "it may be from 1 to 60"),
+        ("POST", "/v1/rebalance", Some(b"{\"seconds\": 0}".to_vec()), ErrorCode::Invalid, "must be from 1 to 60"),
+        ("POST", "/v1/rebalance", Some(b"{\"seconds\": 61}".to_vec()), ErrorCode::Invalid, "must be from 1 to 60"),
         ("POST", "/v1/rebalance", Some(b"{\"moves\": -1}".to_vec()), ErrorCode::Invalid, "column"),
         ("POST", "/v1/rebalance/problem", Some(b"{}".to_vec()), ErrorCode::Conflict, "no spec has been applied yet"),
         ("POST", "/v1/rebalance/problem", Some(b"{\"ahead\": \"25h\"}".to_vec()), ErrorCode::Invalid, "at most"),
@@ -75,7 +75,7 @@ fn bad_requests_are_told_what_is_wrong() {
         ("POST", "/v1/rebalance/layout", layout("My Own", 0), ErrorCode::Invalid, "column"),
         ("POST", "/v1/rebalance/start", Some(b"{}".to_vec()), ErrorCode::Invalid, "missing field"),
         ("DELETE", "/v1/spec", None, ErrorCode::MethodNotAllowed, "/v1/spec does not take DELETE"),
-        ("GET", "/v2/status", None, ErrorCode::NotFound, "nothing at /v2/status"),
+        ("GET", "/v2/status", None, ErrorCode::NotFound, "path /v2/status not found"),
     ];
     for (method, path, body, code, words) in cases {
         for at in [leader, (leader + 1) % 3] {
@@ -164,7 +164,7 @@ fn what_is_too_large_or_never_ends_harms_nobody() {
     let length = stream.read(&mut response).unwrap();
     let response = String::from_utf8_lossy(&response[..length]);
     assert!(response.starts_with("HTTP/1.1 413 "), "{response}");
-    assert!(response.contains("the body is larger than 64 MiB"), "{response}");
+    assert!(response.contains("the request body is larger than 64 MiB"), "{response}");
     // Without a Content-Length, the server notices only when it has read too much.
     let chunks = futures_util::stream::iter((0..66).map(|_| Ok::<_, std::io::Error>(vec![b' '; 1 << 20])));
     let endless = http().post(format!("{}/v1/apply", group.url(0)));

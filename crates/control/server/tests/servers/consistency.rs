@@ -69,7 +69,7 @@ fn stale_reads_work_without_a_quorum() {
         let url = format!("{}/v1/spec?stale=true", group.url(follower));
         let answered = send_with(url, "GET", "", &[]).await;
         let head = answered.head[Stale::HEADER].to_str().unwrap();
-        assert!(head.starts_with("version=") && head.contains("; leader-heard="), "{head}");
+        assert!(head.starts_with("version=") && head.contains("; last-contact="), "{head}");
     });
 }
 
@@ -106,7 +106,7 @@ fn a_plan_made_against_another_spec_is_refused_and_says_what_changed() {
         let apply = ApplyRequest { expect: mine.basis, ..request(3) };
         let (code, words) = refused(client.apply(&apply).await);
         assert_eq!(code, ErrorCode::PlanOutdated, "{words}");
-        assert!(words.contains("another spec was put in force since it was made"), "{words}");
+        assert!(words.contains("another spec was applied since it was created"), "{words}");
         assert!(words.contains("service web differs"), "{words}");
         assert_eq!(client.spec().await.unwrap(), Some(spec(1)));
         let mine = client.plan(&request(3)).await.unwrap();

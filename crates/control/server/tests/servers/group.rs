@@ -242,9 +242,9 @@ fn reads_and_writes_fail_without_a_quorum() {
     group.block_on(async {
         let client = group.client_of(leader).retry_for(Duration::ZERO);
         let error = client.status(None, Duration::ZERO).await.unwrap_err();
-        assert!(error.to_string().contains("most of the servers do not answer"), "{error}");
+        assert!(error.to_string().contains("without a quorum"), "{error}");
         let error = client.apply(&request(1)).await.unwrap_err();
-        assert!(error.to_string().contains("most of the servers do not answer"), "{error}");
+        assert!(error.to_string().contains("without a quorum"), "{error}");
     });
     group.restart((leader + 1) % 3);
     group.wait_for(|status| status.leader.is_some() && status.revision.is_none());

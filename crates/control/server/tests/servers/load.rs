@@ -55,7 +55,7 @@ fn too_many_watches_are_refused_at_once_and_keep_nothing_else_from_being_done() 
         assert!(head.starts_with("HTTP/1.1 429 ") && head.contains("retry-after: 1"), "{head}");
         let error = error_body(body);
         assert_eq!(error.code, ErrorCode::Overloaded);
-        assert!(error.message.contains("1024 watches are under way"), "{}", error.message);
+        assert!(error.message.contains("1024 watches are in flight"), "{}", error.message);
         break;
     }
     group.block_on(async {

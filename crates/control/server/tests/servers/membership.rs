@@ -136,7 +136,7 @@ fn a_name_that_is_taken_and_an_eighth_server_are_refused() {
     };
     assert!(refusal(&group, "s3").contains("server s3 already exists at http://127.0.0.1:"));
     assert!(refusal(&group, "s7").contains("has 7 servers"));
-    assert!(refusal(&group, "No Name").contains("cannot be a server's name"));
+    assert!(refusal(&group, "No Name").contains("invalid server name"));
 }
 
 #[test]

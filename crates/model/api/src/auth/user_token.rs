@@ -96,7 +96,7 @@ pub struct UserTokenStatus {
 impl UserTokenStatus {
     /// The header with which a server warns that the request's token expires soon. Its value is the time of that, in
     /// milliseconds since 1970.
-    pub const EXPIRY_HEADER: &'static str = "icefield-token-ends";
+    pub const EXPIRY_HEADER: &'static str = "icefield-token-expires";
 
     /// The time before a token's expiry at which the warnings begin: 14 days.
     pub const EXPIRY_WARNING: Millis = Millis::new(14 * 24 * 3_600_000);

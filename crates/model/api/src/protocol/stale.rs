@@ -16,7 +16,7 @@ pub struct Stale {
 
 impl Stale {
     /// The header of every response that may be out of date. Its value is `version=N`, followed by `;
-    /// leader-heard=MILLISECONDS` if the server has heard from a leader.
+    /// last-contact=MILLISECONDS` if the server has heard from a leader.
     pub const HEADER: &str = "icefield-stale";
 
     /// Returns the header's value.

@@ -167,9 +167,9 @@ pub(crate) fn audit_denial(app: &Arc<App>, rejection: &AuditedDenial, author: Au
     let Some(held_back) = throttle.admit(&budget, &author.operation, author.at) else { return };
     let more = match held_back {
         0 => String::new(),
-        more => format!(" ({more} similar denials suppressed)"),
+        more => format!(" ({more} similar rejections suppressed)"),
     };
-    let facts = author.facts(None, format!("denied: {message}{more}"));
+    let facts = author.facts(None, format!("rejected: {message}{more}"));
     let app = Arc::clone(app);
     tokio::spawn(async move {
         if let Err(error) = app.audit(facts).await {
