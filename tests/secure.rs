@@ -365,7 +365,7 @@ fn the_authority_is_rotated_while_all_goes_on() {
     cluster.environment.ok(["auth", "ca", "rotate", "--finish", "--yes"]);
     assert!(cluster.environment.json(["auth", "ca", "status", "--json"])["phase"].is_null());
     cluster.agent("n2", &["s1", "s2"], &[]);
-    wait_for("its complaint", || cluster.read_log("n2").contains("was not taken"));
+    wait_for("its complaint", || cluster.read_log("n2").contains("heartbeat failed"));
     assert!(cluster.is_running("n2"), "its replicas are not given up for that");
 }
 

@@ -50,7 +50,7 @@ for kind in ["large", "endless", "many", "page", "fickle"]:
     );
     let cluster = DevCluster::start(&environment, &environment.write("icefield.star", &starlark), None);
     let problems = [
-        ("large", "more than 4 MiB"),
+        ("large", "exceeds 4 MiB"),
         ("endless", "timed out after 3 s"),
         ("many", "more than 20000 series"),
         ("page", "line 1"),

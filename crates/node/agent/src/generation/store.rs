@@ -233,7 +233,7 @@ mod tests {
             change(&mut plan);
             Generation::new(GenerationNumber::new(9), plan)
         };
-        assert!(refused(store.offer(changed(&|plan| plan.node = name("n2"))).unwrap()).contains("for the node n2"));
+        assert!(refused(store.offer(changed(&|plan| plan.node = name("n2"))).unwrap()).contains("for node n2"));
         assert!(refused(store.offer(changed(&|plan| plan.schema = 99)).unwrap()).contains("it has schema 99"));
         let unknown = changed(&|plan| {
             let replica = PlannedReplica {

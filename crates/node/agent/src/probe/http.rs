@@ -213,8 +213,8 @@ mod tests {
         assert_eq!(asked(b"HTTP/1.0 302 Found\r\n\r\n").await, Ok(()));
         assert_eq!(asked(b"HTTP/1.1 204\r\n\r\n").await, Ok(()));
         assert_eq!(asked(b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nshort").await, Ok(()));
-        assert_eq!(asked(b"HTTP/1.1 500 Oh no\r\n\r\n").await, Err("GET /health answered 500".into()));
-        assert_eq!(asked(b"HTTP/1.1 404 Not Found\r\n\r\n").await, Err("GET /health answered 404".into()));
+        assert_eq!(asked(b"HTTP/1.1 500 Oh no\r\n\r\n").await, Err("GET /health returned 500".into()));
+        assert_eq!(asked(b"HTTP/1.1 404 Not Found\r\n\r\n").await, Err("GET /health returned 404".into()));
     }
 
     #[tokio::test]
@@ -248,7 +248,7 @@ mod tests {
         assert!(request.contains("host: shop.example\r\n") && request.contains("x-check: 1\r\n"), "{request}");
         assert_eq!(request.matches("host:").count(), 1, "{request}");
         let (result, requests) = checked("::1", &check, &[b"HTTP/1.1 200 OK\r\n\r\nnot yet"]).await;
-        assert_eq!(result, Err("GET /health answered 200 without \"ready\"".into()));
+        assert_eq!(result, Err("GET /health returned 200 without \"ready\"".into()));
         assert_eq!(requests.len(), 1);
     }
 
@@ -259,7 +259,7 @@ mod tests {
         let there = b"HTTP/1.1 301 Moved\r\nLocation: /there\r\nContent-Length: 0\r\n\r\n" as &[u8];
         let absolute = b"HTTP/1.1 307 Moved\r\nLocation: http://shop.example/broken?a=b\r\nContent-Length: 0\r\n\r\n";
         let (result, requests) = checked("127.0.0.1", &check, &[there, absolute, b"HTTP/1.1 500 No\r\n\r\n"]).await;
-        assert_eq!(result, Err("GET /broken?a=b answered 500".into()));
+        assert_eq!(result, Err("GET /broken?a=b returned 500".into()));
         assert!(requests[1].starts_with("GET /there HTTP/1.1\r\n"), "{requests:?}");
         let elsewhere = b"HTTP/1.1 301 Moved\r\nLocation: https://shop.example/\r\nContent-Length: 0\r\n\r\n";
         assert_eq!(checked("127.0.0.1", &check, &[elsewhere]).await.0, Ok(()), "that is another server");

@@ -39,7 +39,7 @@ async fn an_older_generation_is_refused() {
     fixture.want(6, &[]);
     fixture.gone("web/0").await;
     let beat = fixture.cluster.heartbeat(|beat| beat.generation.get() == 6).await;
-    assert!(beat.message.is_none_or(|message| !message.contains("refused")));
+    assert!(beat.message.is_none_or(|message| !message.contains("rejected")));
     assert!(!runs(pid));
 }
 

@@ -27,7 +27,7 @@ async fn a_check_decides_over_healthy() {
     fixture.want(1, &[("web/0", &unit)]);
     let waiting = fixture.report("web/0", |report| report.message.is_some()).await;
     assert_eq!(waiting.state, ReplicaState::Running);
-    assert_eq!(waiting.message.as_deref(), Some("sh ended with exit status: 1: not yet"));
+    assert_eq!(waiting.message.as_deref(), Some("sh failed with exit status: 1: not yet"));
     std::fs::write(&ready, "").unwrap();
     let healthy = fixture.report("web/0", |report| report.state == ReplicaState::Healthy).await;
     assert_eq!((healthy.pid, healthy.message), (waiting.pid, None));
@@ -47,7 +47,7 @@ async fn a_replica_that_fails_its_liveness_check_is_restarted() {
         .await;
     assert_eq!(after.restarts, 1);
     let message = after.message.unwrap();
-    assert_eq!(message, "restarted after: liveness check failed 2 times in a row: sh ended with exit status: 1");
+    assert_eq!(message, "restarted after: liveness check failed 2 times in a row: sh failed with exit status: 1");
 }
 
 async fn a_replica_that_never_is_alive_is_restarted() {
@@ -57,7 +57,7 @@ async fn a_replica_that_never_is_alive_is_restarted() {
     fixture.want(1, &[("web/0", &unit)]);
     let before = fixture.report("web/0", |report| report.pid.is_some()).await.pid;
     // A grace period can end before the first check does, and the report of a failure is soon replaced.
-    let expected = Some("liveness check did not pass within 300ms: sh ended with exit status: 1");
+    let expected = Some("liveness check did not pass within 300ms: sh failed with exit status: 1");
     fixture
         .report("web/0", |report| {
             report.restarts > 0 && report.state == ReplicaState::Failed && report.message.as_deref() == expected
@@ -81,7 +81,7 @@ async fn a_web_server_that_is_not_ready_is_not_restarted() {
     let before = fixture.healthy("web/0").await;
     std::fs::remove_file(&page).unwrap();
     let unready = fixture.report("web/0", |report| report.state == ReplicaState::Unhealthy).await;
-    assert_eq!(unready.message.as_deref(), Some("GET /page answered 404"));
+    assert_eq!(unready.message.as_deref(), Some("GET /page returned 404"));
     std::fs::write(&page, "hello").unwrap();
     assert_eq!(fixture.healthy("web/0").await, before);
 }

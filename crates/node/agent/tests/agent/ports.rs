@@ -116,7 +116,7 @@ async fn failures_count_on_when_another_agent_takes_over() {
     fixture.kill_agent();
     fixture.start().await;
     let last = |report: &icefield_api::ReplicaReport| {
-        report.message.as_ref().is_some_and(|message| message.contains("is not restarted any more"))
+        report.message.as_ref().is_some_and(|message| message.contains("restart limit reached"))
     };
     let report = fixture.report("web/0", last).await;
     assert!(report.restarts <= 5, "it began to count anew: {report:?}");

@@ -69,7 +69,7 @@ fn a_command_is_expanded_and_found() {
 #[test]
 fn what_cannot_run_is_said() {
     assert_eq!(exec(&["python4"]).unwrap_err(), StartError::retryable("python4: executable not found in PATH (/bin)"));
-    assert_eq!(exec(&["sh", "$NOPE"]).unwrap_err(), StartError::permanent("its command: unknown variable $NOPE"));
+    assert_eq!(exec(&["sh", "$NOPE"]).unwrap_err(), StartError::permanent("invalid command: unknown variable $NOPE"));
     let mut bare = host(Path::new("/nowhere"));
     bare.tool_path = "/nowhere".into();
     let container = Run::Container(Box::new(Container::new(Image::Registry("nginx".into()))));

@@ -270,7 +270,7 @@ async fn a_node_whose_replicas_or_health_fail_goes_back() {
     running.ask(PlannedSystem { health: Some(health), ..host.desired("v2", 2) });
     let report =
         running.until(true, |report| report.asked == Timestamp::from_millis(2) && report.state.is_final()).await;
-    assert!(report.message.ends_with("sh ended with exit status: 3: no clock"), "{}", report.message);
+    assert!(report.message.ends_with("sh failed with exit status: 3: no clock"), "{}", report.message);
     host.assert_fully_active("v1");
 }
 
