@@ -16,7 +16,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_what_there_is() {
+    fn parses_nameserver_lines() {
         let text = "# by hand\nsearch lan\nnameserver 10.0.0.1\n nameserver\tfd00::1 \nnameserver x\noptions edns0\n\
                     nameserver 127.0.0.53\nnameserver 10.0.0.9\n";
         let found: Vec<String> = nameservers(text).iter().map(SocketAddr::to_string).collect();

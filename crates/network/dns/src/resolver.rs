@@ -147,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn other_names_are_looked_up_for_this_machine_alone() {
+    fn external_names_are_forwarded_for_local_clients_only() {
         let forward = Forward::To(vec![([192, 0, 2, 1], 53).into()]);
         let zone = Arc::new(RwLock::new(Zone::new()));
         let resolver = Resolver::new(zone, &forward, ([10, 0, 0, 1], 53).into(), 1);

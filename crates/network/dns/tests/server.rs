@@ -84,7 +84,7 @@ fn addresses(message: &Message<Vec<u8>>) -> usize {
 }
 
 #[test]
-fn answers_what_the_zone_has_at_the_time() {
+fn answers_from_the_current_zone() {
     let zone = zone(3);
     let server = start(&zone, Vec::new());
     assert_eq!(addresses(&query_udp(server.address(), &question("web.shop.icefield"))), 3);
@@ -94,7 +94,7 @@ fn answers_what_the_zone_has_at_the_time() {
 }
 
 #[test]
-fn a_long_answer_goes_over_a_connection() {
+fn a_long_answer_falls_back_to_tcp() {
     let server = start(&zone(500), Vec::new());
     let answer = query_udp(server.address(), &question("web.icefield"));
     assert!(answer.header().tc() && addresses(&answer) == 0);
@@ -110,7 +110,7 @@ fn without_a_resolver_other_names_are_refused() {
 }
 
 #[test]
-fn other_names_are_asked_of_the_resolver_and_only_its_own_answer_counts() {
+fn external_names_are_forwarded_and_spoofed_answers_ignored() {
     let resolver = client();
     let address = resolver.local_addr().unwrap();
     let answering = std::thread::spawn(move || {
@@ -143,7 +143,7 @@ fn other_names_are_asked_of_the_resolver_and_only_its_own_answer_counts() {
 }
 
 #[test]
-fn a_resolver_that_is_silent_holds_up_nobody_else() {
+fn an_unresponsive_resolver_does_not_block_other_queries() {
     let silent = client();
     let server = start(&zone(1), vec![silent.local_addr().unwrap()]);
     let waiting = client();
@@ -155,7 +155,7 @@ fn a_resolver_that_is_silent_holds_up_nobody_else() {
 }
 
 #[test]
-fn it_never_asks_itself_and_survives_junk() {
+fn never_forwards_to_itself_and_survives_malformed_packets() {
     let zone = zone(1);
     let port = start(&zone, Vec::new()).address();
     let server = DnsServer::start(port, Arc::clone(&zone), &Forward::To(vec![port]), 1).unwrap();

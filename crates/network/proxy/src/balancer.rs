@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_replica_rises_to_its_share() {
+    fn a_new_replica_ramps_up_with_slow_start() {
         let old = replica(1, false);
         let new = replica(2, true);
         let now = Instant::now();

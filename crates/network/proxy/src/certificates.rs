@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_valid_certificate_beats_an_expired_one_and_a_broken_one_is_left_out() {
+    fn a_valid_certificate_beats_an_expired_one_and_a_broken_one_is_skipped() {
         let expired = pem("www.a.org", 2001);
         let wildcard = pem("*.a.org", 2999);
         let other = pem("b.org", 2999);

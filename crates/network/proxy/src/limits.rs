@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn an_allowance_can_be_spent_at_once_and_comes_back_evenly() {
+    fn the_rate_limit_allows_a_burst_and_refills_evenly() {
         let limiter = RateLimiter::default();
         let start = Instant::now();
         let limit = RateLimit { requests: 4, per: Millis::new(1_000) };

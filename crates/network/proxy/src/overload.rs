@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_greediest_go_first_and_nobody_goes_for_memory_that_clients_do_not_hold() {
+    fn top_consumers_are_evicted_first_and_only_for_memory_that_clients_hold() {
         let evicted = |counts: &[u64]| {
             let held =
                 HashMap::from_iter((0..).map(|last| IpAddr::from([192, 0, 2, last])).zip(counts.iter().copied()));

@@ -125,7 +125,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[test]
-    fn a_peak_counts_at_once_and_is_forgotten_with_time() {
+    fn a_latency_peak_counts_immediately_and_decays() {
         let start = Instant::now();
         let mut stats = ReplicaStats::new(start, false);
         stats.add_success(500 * MS, start);

@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn other_formats_are_refused() {
+    fn other_formats_are_rejected() {
         let data = tempfile::tempdir().unwrap();
         let dirs = DataDir::new(data.path());
         fs::write(dirs.lock(), "").unwrap();

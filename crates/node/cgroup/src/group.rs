@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn version_2_hands_its_controllers_down() {
+    fn cgroup_v2_controllers_are_delegated() {
         let own = fake("cpuset cpu io memory pids\n");
         let groups =
             Cgroups::within(OwnCgroups { unified: Some(own.path().into()), ..OwnCgroups::default() }, "n1-0123456789");
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_possible_is_said() {
+    fn unenforceable_limits_are_reported() {
         let nothing = Cgroups::within(OwnCgroups::default(), "n");
         let reason =
             "memory and CPU limits are not enforced: there is no memory controller, there is no cpu controller";

@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_with_version_2_alone() {
+    fn a_machine_with_only_cgroup_v2() {
         let mounts = "30 23 0:26 / /sys/fs/cgroup rw shared:4 - cgroup2 cgroup2 rw,nsdelegate";
         let own = OwnCgroups::parse(mounts, "0::/system.slice/icefield.service\n");
         assert_eq!(
@@ -138,14 +138,14 @@ mod tests {
     }
 
     #[test]
-    fn a_container_that_sees_a_part() {
+    fn a_container_that_sees_a_subtree() {
         let mounts = "30 23 0:26 /docker/abc /sys/fs/cgroup/memory ro - cgroup cgroup rw,memory";
         assert_eq!(OwnCgroups::parse(mounts, "4:memory:/docker/abc/x").memory, path("/sys/fs/cgroup/memory/x"));
         assert_eq!(OwnCgroups::parse(mounts, "4:memory:/elsewhere").memory, None);
     }
 
     #[test]
-    fn junk_is_nothing() {
+    fn malformed_input_yields_no_cgroups() {
         assert_eq!(OwnCgroups::parse("\0 - \n - - -\n1 2 3", ":::\n\n7"), OwnCgroups::default());
     }
 }

@@ -74,7 +74,7 @@ mod tests {
     }
 
     #[test]
-    fn only_some_groups_lose_single_processes() {
+    fn detects_cgroups_without_group_oom() {
         let directory = tempfile::tempdir().unwrap();
         let group = |name: &str, file: &str, text: &str| {
             let group = directory.path().join(name);

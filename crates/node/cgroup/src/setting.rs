@@ -57,7 +57,7 @@ mod tests {
     }
 
     #[test]
-    fn extremes_stay_within_what_the_kernel_takes() {
+    fn extreme_values_are_clamped() {
         assert_eq!(values(&cpu(Cpu::default())), ["cpu.shares=2"]);
         assert_eq!(values(&cpu(Cpu::MAX)), ["cpu.shares=262144"]);
         assert!(values(&unified(Cpu::MAX, Bytes::MAX, None)).contains(&"cpu.weight=10000".to_owned()));

@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restart_of_chrony_is_bridged_and_its_end_is_not() {
+    fn the_bound_survives_a_chrony_restart_but_not_an_outage() {
         let mut clock = Sample::default();
         clock.grade(100.0);
         let errors: Vec<_> = (0..15).map(|_| clock.take(None).bound.map(|bound| bound.error.rounded())).collect();
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn sources_that_disagree_end_the_bound_at_once() {
+    fn conflicting_sources_withdraw_the_bound_immediately() {
         let mut clock = Sample::default();
         clock.grade(100.0);
         let report =

@@ -82,7 +82,7 @@ fn authority(bytes: &[u8]) -> usize {
 }
 
 #[test]
-fn names_and_what_they_stand_for() {
+fn resolves_service_and_replica_names() {
     let all = vec!["10.0.0.0".to_owned(), "10.0.0.1".into(), "10.0.0.2".into()];
     for name in ["web.shop.icefield", "web.icefield", "WEB.Shop.iceField"] {
         assert_eq!(find(name, Rtype::A), (Rcode::NOERROR, all.clone()), "{name}");
@@ -120,7 +120,7 @@ fn names_and_what_they_stand_for() {
 }
 
 #[test]
-fn services_of_namespaces() {
+fn resolves_namespaced_services() {
     let mut zone = zone(1);
     for (number, service) in ["bank/web", "bank/vault", "bank/db", "shop/db", "shop/api"].into_iter().enumerate() {
         zone.set(&service.parse().unwrap(), &[endpoint(0, &format!("10.1.0.{number}"))]);
@@ -155,7 +155,7 @@ fn services_of_namespaces() {
 }
 
 #[test]
-fn what_is_not_there_may_be_kept_for_as_long_as_the_rest() {
+fn negative_answers_have_the_same_ttl() {
     for name in ["web.icefield", "nope.icefield"] {
         let bytes = answer_to(&zone(3), &query(name, Rtype::TXT, None), CONTEXT);
         let message = Message::from_octets(&bytes[..]).unwrap();
@@ -168,7 +168,7 @@ fn what_is_not_there_may_be_kept_for_as_long_as_the_rest() {
 }
 
 #[test]
-fn ports_come_with_their_hosts() {
+fn srv_answers_include_host_addresses() {
     let bytes = answer_to(&zone(2), &query("_http._tcp.web.shop.icefield", Rtype::SRV, None), CONTEXT);
     assert_eq!(response(&bytes).1, ["0 1 8000 0.web.shop.icefield", "0 1 8001 1.web.shop.icefield"]);
     let message = Message::from_octets(&bytes[..]).unwrap();
@@ -180,7 +180,7 @@ fn ports_come_with_their_hosts() {
 }
 
 #[test]
-fn a_question_comes_back_as_it_was_written() {
+fn the_question_is_echoed_verbatim() {
     let asked_for = query("wEb.SHOP.icefield", Rtype::A, None);
     let bytes = answer_to(&zone(1), &asked_for, CONTEXT);
     assert_eq!(&bytes[12..asked_for.len()], &asked_for[12..]);
@@ -188,7 +188,7 @@ fn a_question_comes_back_as_it_was_written() {
 }
 
 #[test]
-fn records_take_turns() {
+fn records_are_rotated() {
     let first = |rotation| {
         response(&answer_to(&zone(3), &query("web.icefield", Rtype::A, None), QueryContext { rotation, ..CONTEXT }))
             .1
@@ -198,7 +198,7 @@ fn records_take_turns() {
 }
 
 #[test]
-fn what_does_not_fit_is_asked_for_again_over_a_connection() {
+fn oversized_udp_answers_are_truncated() {
     let zone = zone(1_000);
     for (size, max_length) in [(None, 512), (Some(100), 512), (Some(1_232), 1_232), (Some(65_535), 1_232)] {
         let bytes = answer_to(&zone, &query("web.icefield", Rtype::A, size), CONTEXT);
@@ -218,7 +218,7 @@ fn what_does_not_fit_is_asked_for_again_over_a_connection() {
 }
 
 #[test]
-fn strangers_get_short_answers_and_the_rest_over_a_connection() {
+fn remote_clients_get_long_answers_only_over_tcp() {
     let remote_client = QueryContext { client: Client::Remote, ..CONTEXT };
     let question = query("web.icefield", Rtype::A, Some(1_232));
     assert_eq!(response(&answer_to(&zone(3), &question, remote_client)).1.len(), 3);
@@ -294,7 +294,7 @@ proptest! {
 }
 
 #[test]
-fn a_node_that_is_known_by_a_name_is_where_that_was_looked_up() {
+fn node_host_names_use_their_resolved_addresses() {
     let mut zone = zone(1);
     let mixed = [endpoint(0, "some-host"), endpoint(1, "10.0.0.1"), endpoint(2, "other-host")];
     zone.set(&"mixed".parse().unwrap(), &mixed);

@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_shortest_time_counts_and_what_has_passed_is_taken_off() {
+    fn the_shortest_timeout_wins_and_elapsed_time_is_subtracted() {
         let mut headers = HeaderMap::new();
         set(&mut headers, GRPC_TIMEOUT, "2S");
         set(&mut headers, TIMEOUT, "9000");

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_can_neither_forge_nor_remove_what_the_gateway_says() {
+    fn a_client_can_neither_forge_nor_remove_forwarded_headers() {
         let mut sent = headers(&[
             ("connection", "x-forwarded-for, x-private"),
             ("x-private", "1"),

@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn all_disguises_of_a_path_are_seen_through() {
+    fn obfuscated_paths_are_normalized() {
         for path in
             ["/admin/x", "//admin//x", "/%61dmin%2Fx", "/admin;a=b/x", "/admin\\x", "/;/admin/x;y", "/admin%00.png/x"]
         {

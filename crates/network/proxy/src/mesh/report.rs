@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_flood_hides_no_other_caller_and_new_rules_begin_anew() {
+    fn a_flood_hides_no_other_caller_and_new_rules_reset_the_count() {
         let denials = Denials::default();
         let deny = |caller: &str, path: u32, rules: u8| {
             let rule = Allow { paths: vec![format!("/{path}")], ..Allow::everything(caller.parse().unwrap()) };

@@ -139,7 +139,7 @@ fn confirm(model: &mut Model, attempt: &mut Attempt, well: bool) {
 }
 
 #[test]
-fn what_does_well_stays() {
+fn a_healthy_system_stays_active() {
     let mut model = Model::new();
     let mut attempt = begin(&model, 'b');
     run(&mut model, &mut attempt, |_| false);
@@ -150,7 +150,7 @@ fn what_does_well_stays() {
 }
 
 #[test]
-fn what_is_not_confirmed_in_time_is_gone_back_from() {
+fn an_unconfirmed_system_is_rolled_back() {
     let mut model = Model::new();
     let mut attempt = begin(&model, 'b');
     run(&mut model, &mut attempt, |_| false);
@@ -164,7 +164,7 @@ fn what_is_not_confirmed_in_time_is_gone_back_from() {
 }
 
 #[test]
-fn each_step_that_fails_leaves_the_system_before() {
+fn a_failure_at_any_step_keeps_the_previous_system() {
     for (broken, end) in [
         (Step::Fetch, Step::Failed),
         (Step::Verify, Step::Failed),
@@ -180,7 +180,7 @@ fn each_step_that_fails_leaves_the_system_before() {
 }
 
 #[test]
-fn another_kernel_waits_until_the_machine_may_be_restarted() {
+fn a_new_kernel_waits_until_the_machine_may_reboot() {
     let mut model = Model { other_kernel: true, ..Model::new() };
     let mut attempt = begin(&model, 'b');
     run(&mut model, &mut attempt, |_| false);
@@ -195,7 +195,7 @@ fn another_kernel_waits_until_the_machine_may_be_restarted() {
 }
 
 #[test]
-fn a_machine_that_comes_back_with_the_old_system_goes_back_without_another_restart() {
+fn booting_the_old_system_rolls_back_without_another_reboot() {
     let mut model = Model { other_kernel: true, ..Model::new() };
     let mut attempt = begin(&model, 'b');
     attempt.desired.drained = true;
@@ -214,7 +214,7 @@ fn a_machine_that_comes_back_with_the_old_system_goes_back_without_another_resta
 }
 
 #[test]
-fn a_system_that_keeps_ending_its_machine_is_gone_back_from() {
+fn a_system_in_a_reboot_loop_is_rolled_back() {
     let mut model = Model::new();
     let mut attempt = begin(&model, 'b');
     run(&mut model, &mut attempt, |_| false);
@@ -229,7 +229,7 @@ fn a_system_that_keeps_ending_its_machine_is_gone_back_from() {
 }
 
 #[test]
-fn what_is_asked_for_next_waits_until_what_is_open_is_gone_back_from() {
+fn the_next_activation_waits_for_an_unconfirmed_one_to_roll_back() {
     let mut model = Model::new();
     let mut attempt = begin(&model, 'b');
     assert!(attempt.supersede(&model.state(), &model.clock()), "nothing was changed yet");

@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_is_left_alone_for_a_while() {
+    fn a_foreign_port_is_avoided_until_its_ttl_expires() {
         let mut ports = ForeignPorts::default();
         let start = Duration::from_secs(5);
         assert_eq!(ports.next(), None);

@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_are_chosen_by_time_and_text() {
+    fn lines_are_filtered_by_time_and_pattern() {
         let directory = tempfile::tempdir().unwrap();
         let path = written(directory.path(), 0..20);
         let of = |filter, tail: Option<u64>| {
@@ -338,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_without_times_is_shown_and_what_follows_gets_them() {
+    fn a_log_without_timestamps_is_shown_and_later_lines_get_them() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("log");
         fs::write(&path, "old\nunfin").unwrap();
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn endless_lines_are_divided() {
+    fn overlong_lines_are_split() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("log");
         fs::write(&path, vec![b'x'; LogEntry::MAX_BYTES * 5 / 2]).unwrap();
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bad_pattern_is_refused() {
+    fn a_bad_pattern_is_rejected() {
         assert!(LineFilter::compile("(").unwrap_err().to_string().ends_with("unclosed group"));
         assert!(LineFilter::compile("(a{1000}){1000}").unwrap_err().to_string().contains("invalid regular expression"));
         assert!(LineFilter::compile(&"x".repeat(2000)).is_err());

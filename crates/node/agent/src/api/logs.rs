@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn all_of_it_is_oldest_first() {
+    fn the_whole_log_is_read_oldest_first() {
         let written = Written::new(&["5\n", "3\n4\n", "1\n2\n"]);
         assert_eq!(rest(&mut LogReader::open(written.path(), None).unwrap()), "1\n2\n3\n4\n5\n");
     }
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn long_files_are_searched_in_pieces() {
+    fn long_files_are_searched_in_chunks() {
         let text: String = (0..50_000).map(|number| format!("line {number}\n")).collect();
         let written = Written::new(&[&text]);
         assert!(written.tail(20_000).starts_with("line 30000\n"));
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_added_follows_across_rotations() {
+    fn new_output_is_followed_across_rotations() {
         let written = Written::new(&["1\n"]);
         let mut reader = LogReader::open(written.path(), Some(0)).unwrap();
         assert_eq!(rest(&mut reader), "");
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_written_yet_is_nothing() {
+    fn an_unwritten_log_is_empty() {
         let written = Written::new(&[]);
         let mut reader = LogReader::open(written.path(), Some(10)).unwrap();
         assert_eq!(rest(&mut reader), "");

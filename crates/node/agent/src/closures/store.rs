@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closure_that_is_neither_wanted_nor_runs_is_released() {
+    fn an_unused_closure_is_released() {
         let directory = tempfile::tempdir().unwrap();
         let mut closures =
             Closures::new(directory.path().into(), UnpackedPackages::new(directory.path().join("packages")));

@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn junk_is_replaced() {
+    fn a_corrupt_file_is_replaced() {
         let directory = tempfile::tempdir().unwrap();
         let dirs = DataDir::new(directory.path());
         let api = service("api");

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_is_looked_up_as_long_as_anything_has_it() {
+    async fn a_name_is_resolved_while_an_endpoint_uses_it() {
         let mut names = HostNames::default();
         let named = [endpoint("localhost"), endpoint("10.0.0.1"), endpoint("localhost")];
         assert!(names.replace(&[], &named).is_empty());

@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_applied_and_the_next_agent_knows_them() {
+    fn updates_are_applied_and_persisted() {
         let directory = tempfile::tempdir().unwrap();
         let dirs = DataDir::new(directory.path());
         let mut discovery = Discovery::open(&dirs, Timings::default());
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_silent_server_is_left_once_it_is_skipped() {
+    async fn the_watch_fails_over_from_an_unresponsive_server() {
         let directory = tempfile::tempdir().unwrap();
         let dirs = DataDir::new(directory.path());
         let listen = || TcpListener::bind(("127.0.0.1", 0));

@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn caches_that_only_nix_knows_how_to_ask_are_left_to_it() {
+    fn caches_with_unsupported_urls_are_left_to_nix() {
         for (url, asked) in [
             ("https://cache.example", Some("https://cache.example")),
             ("http://10.0.0.1:7790/?store=/other/store", Some("http://10.0.0.1:7790/")),

@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_made_whole_with_their_modes() {
+    fn files_are_written_atomically_with_their_modes() {
         let directory = tempfile::tempdir().unwrap();
         let unit = unit(&[
             ("conf/app", templated("{{ index }} {{ secrets.key }} {{ endpoints.api.http | join }}")),
@@ -271,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_made_is_named_and_tells_no_secret() {
+    fn render_errors_name_the_file_and_leak_no_secret() {
         let directory = tempfile::tempdir().unwrap();
         let bytes =
             unit(&[("app", templated("{{ secrets.key }}")), ("key", FileContent::Secret { secret: name("key") })]);

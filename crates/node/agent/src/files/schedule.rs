@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_of_a_moment_are_checked_together() {
+    fn file_changes_are_debounced() {
         let mut schedule = ReloadSchedule::default();
         schedule.schedule_check(seconds(1));
         schedule.schedule_check(seconds(2));

@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_only_rise_also_after_a_restart() {
+    fn generation_numbers_are_monotonic_across_restarts() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("generation.json");
         let open = || GenerationStore::open(path.clone(), name("n1"));
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_doubted_generation_is_not_applied_until_a_newer_one_comes() {
+    fn a_quarantined_generation_is_not_applied_until_a_newer_one_arrives() {
         let directory = tempfile::tempdir().unwrap();
         let (mut store, _) = GenerationStore::open(directory.path().join("generation.json"), name("n1"));
         store.quarantine();
@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_this_nodes_is_refused() {
+    fn foreign_and_invalid_generations_are_rejected() {
         let directory = tempfile::tempdir().unwrap();
         let (mut store, _) = GenerationStore::open(directory.path().join("generation.json"), name("n1"));
         let changed = |change: &dyn Fn(&mut NodeConfig)| {
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn junk_is_reported_and_replaced() {
+    fn a_corrupt_generation_is_reported_and_replaced() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("generation.json");
         std::fs::write(&path, b"{\"number\": 5, \xff").unwrap();

@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_of_the_machines_own_programs_is_not_closed() {
+    fn ports_of_host_processes_are_not_blocked() {
         let [mut desired, mut applied] = [NodePorts::default(), NodePorts::default()];
         for port in [22, 53, 5432, 6379] {
             desired.private.insert(port, Protocols::Both);

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_news_is_reported_and_growing_numbers_now_and_then() {
+    fn only_changes_are_reported_and_counts_are_rate_limited() {
         let mut trouble = RecentFailures::new("central".parse().unwrap());
         let start = Instant::now();
         assert_eq!(trouble.take_update(start), None);

@@ -218,20 +218,20 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_not_http_is_bad() {
+    async fn a_non_http_response_fails() {
         for junk in [b"" as &[u8], b"HTTP/1.1", b"\xff\x00\x80\n", b"SSH-2.0-OpenSSH\r\n", b"HTTP/1.1 -1 x\r\n"] {
             assert_eq!(asked(junk).await, Err("GET /health: the response is not HTTP".into()), "{junk:?}");
         }
     }
 
     #[tokio::test]
-    async fn provisional_answers_without_end_are_not_read_for_ever() {
+    async fn endless_informational_responses_are_cut_off() {
         let endless = b"HTTP/1.1 100 Continue\r\n\r\n".repeat(100_000);
         assert_eq!(asked(&endless).await, Err("GET /health: the response is not HTTP".into()));
     }
 
     #[tokio::test]
-    async fn nobody_there_is_bad() {
+    async fn a_refused_connection_fails() {
         let free = Target::from(icefield_lab::reserve_port().unwrap());
         let message = probe(&free, "/", &HttpCheck::default(), Path::new(NOWHERE)).await.unwrap_err().to_string();
         assert!(message.starts_with(&format!("cannot connect to {free}: ")), "{message}");

@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_listener_is_noticed_and_its_end_too() {
+    fn a_port_is_in_use_until_its_listener_closes() {
         for (listen, ask) in [("127.0.0.1", "127.0.0.1"), ("0.0.0.0", "127.0.0.1"), ("127.0.0.1", "no-such-host")] {
             // Once the listener has ended, no other test may get the port.
             let port = reserve_port().unwrap().port();

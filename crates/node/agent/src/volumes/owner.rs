@@ -186,7 +186,7 @@ mod system {
     }
 
     #[test]
-    fn all_in_it_changes_hands_and_nothing_else() {
+    fn chown_is_recursive_and_stays_inside_the_directory() {
         icefield_lab::require::root();
         let root = tempfile::tempdir().unwrap();
         let at = |name: &str| root.path().join(name);
@@ -210,7 +210,7 @@ mod system {
     }
 
     #[test]
-    fn an_interrupted_one_is_finished_and_a_finished_one_is_left_alone() {
+    fn an_interrupted_chown_resumes_and_a_finished_one_is_skipped() {
         icefield_lab::require::root();
         let root = tempfile::tempdir().unwrap();
         let at = |name: &str| root.path().join(name);
@@ -249,7 +249,7 @@ mod system {
     }
 
     #[test]
-    fn what_root_has_written_meanwhile_is_handed_over() {
+    fn files_written_by_root_are_chowned() {
         icefield_lab::require::root();
         let root = tempfile::tempdir().unwrap();
         let volume = root.path().join("volume");
@@ -265,7 +265,7 @@ mod system {
     }
 
     #[test]
-    fn what_cannot_be_handed_over_is_named() {
+    fn chown_errors_name_the_path() {
         icefield_lab::require::root();
         let root = tempfile::tempdir().unwrap();
         let error = change_owner(&root.path().join("none"), &account(1)).unwrap_err().to_string();

@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_removed_is_gone_at_once_and_then_deleted() {
+    fn a_removed_volume_disappears_immediately_and_is_deleted_later() {
         let root = tempfile::tempdir().unwrap();
         let dirs = DataDir::new(root.path());
         let [removed, kept] = [0, 1].map(|number| VolumeId::derive(&number));

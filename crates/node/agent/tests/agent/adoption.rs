@@ -11,10 +11,10 @@ use crate::runner::tests;
 tests![
     a_killed_agent_leaves_its_replicas_running,
     an_upgrade_restarts_nothing_and_keeps_health,
-    an_end_without_an_agent_is_told_later,
-    what_changed_meanwhile_is_made_true,
-    a_killed_supervisor_takes_its_program_along,
-    a_pulled_plug_leaves_nothing,
+    an_exit_while_the_agent_is_down_is_reported_later,
+    changes_while_the_agent_is_down_are_reconciled,
+    killing_a_supervisor_kills_its_process,
+    kill_all_leaves_no_processes,
 ];
 
 async fn a_killed_agent_leaves_its_replicas_running() {
@@ -54,7 +54,7 @@ async fn an_upgrade_restarts_nothing_and_keeps_health() {
     assert_eq!((report.state, report.pid), (ReplicaState::Healthy, Some(pid)), "before it could be asked again");
 }
 
-async fn an_end_without_an_agent_is_told_later() {
+async fn an_exit_while_the_agent_is_down_is_reported_later() {
     let mut fixture = Fixture::running().await;
     fixture.want(1, &[("web/0", &sh("trap 'exit 7' USR1; while :; do sleep 0.02; done"))]);
     let pid = fixture.healthy("web/0").await;
@@ -68,7 +68,7 @@ async fn an_end_without_an_agent_is_told_later() {
     assert_eq!(message, "restarted after: exited with status 7, while the agent was down");
 }
 
-async fn what_changed_meanwhile_is_made_true() {
+async fn changes_while_the_agent_is_down_are_reconciled() {
     let mut fixture = Fixture::running().await;
     let old = exec(&["sleep", "1000"]);
     let new = exec(&["sleep", "2000"]);
@@ -83,7 +83,7 @@ async fn what_changed_meanwhile_is_made_true() {
     assert_eq!(fixture.healthy("web/2").await, pids[2]);
 }
 
-async fn a_killed_supervisor_takes_its_program_along() {
+async fn killing_a_supervisor_kills_its_process() {
     let fixture = Fixture::running().await;
     let child = fixture.path("child");
     fixture.want(1, &[("web/0", &sh(&format!("sleep 1000 & echo $$! > {}; wait", child.display())))]);
@@ -103,7 +103,7 @@ async fn a_killed_supervisor_takes_its_program_along() {
     assert!(!runs(pid) && !runs(child), "left over: {} {}", runs(pid), runs(child));
 }
 
-async fn a_pulled_plug_leaves_nothing() {
+async fn kill_all_leaves_no_processes() {
     let mut fixture = Fixture::running().await;
     let child = fixture.path("child");
     let unit = sh(&format!("trap '' TERM; sleep 1000 & echo $$! > {}; wait", child.display()));

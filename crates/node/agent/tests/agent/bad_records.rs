@@ -6,14 +6,14 @@ use crate::fixture::{Fixture, exec, runs, until};
 use crate::runner::tests;
 
 tests![
-    a_number_that_another_process_has_is_not_mistaken,
-    junk_records_of_a_running_replica_end_it,
-    junk_records_of_an_ended_replica_are_passed_over,
-    a_junk_generation_is_asked_for_anew,
-    strangers_in_the_directory_are_left_alone,
+    a_reused_pid_is_not_adopted,
+    a_running_replica_with_corrupt_records_is_killed,
+    corrupt_records_of_an_exited_replica_are_ignored,
+    a_corrupt_generation_is_fetched_again,
+    unknown_files_in_the_data_directory_are_ignored,
 ];
 
-async fn a_number_that_another_process_has_is_not_mistaken() {
+async fn a_reused_pid_is_not_adopted() {
     let mut fixture = Fixture::running().await;
     fixture.want(1, &[("web/0", &exec(&["sleep", "1000"]))]);
     let pid = fixture.healthy("web/0").await;
@@ -37,7 +37,7 @@ async fn a_number_that_another_process_has_is_not_mistaken() {
     innocent.wait().unwrap();
 }
 
-async fn junk_records_of_a_running_replica_end_it() {
+async fn a_running_replica_with_corrupt_records_is_killed() {
     for file in ["run.json", "process.json"] {
         let mut fixture = Fixture::running().await;
         fixture.want(1, &[("web/0", &exec(&["sleep", "1000"]))]);
@@ -51,7 +51,7 @@ async fn junk_records_of_a_running_replica_end_it() {
     }
 }
 
-async fn junk_records_of_an_ended_replica_are_passed_over() {
+async fn corrupt_records_of_an_exited_replica_are_ignored() {
     for file in ["run.json", "process.json", "exit.json", "healthy.json", "lock"] {
         let mut fixture = Fixture::running().await;
         fixture.want(1, &[("web/0", &exec(&["sleep", "1000"]))]);
@@ -65,7 +65,7 @@ async fn junk_records_of_an_ended_replica_are_passed_over() {
     }
 }
 
-async fn a_junk_generation_is_asked_for_anew() {
+async fn a_corrupt_generation_is_fetched_again() {
     let mut fixture = Fixture::running().await;
     fixture.want(4, &[("web/0", &exec(&["sleep", "1000"]))]);
     let pid = fixture.healthy("web/0").await;
@@ -80,7 +80,7 @@ async fn a_junk_generation_is_asked_for_anew() {
     fixture.cluster.heartbeat(|beat| beat.generation.get() == 4).await;
 }
 
-async fn strangers_in_the_directory_are_left_alone() {
+async fn unknown_files_in_the_data_directory_are_ignored() {
     let mut fixture = Fixture::new().await;
     let replicas = fixture.data().join("replicas");
     std::fs::create_dir_all(replicas.join("lost+found")).unwrap();

@@ -10,9 +10,9 @@ use crate::fixture::{Fixture, sh, signal, until};
 use crate::runner::tests;
 
 tests![
-    a_newer_generation_comes_before_the_one_that_an_agent_ended_over,
-    without_a_server_the_old_one_is_taken_up_after_a_while,
-    an_agent_that_ends_long_after_it_took_up_its_generation_delays_nothing,
+    after_a_crash_a_newer_generation_is_preferred,
+    without_a_server_the_old_generation_is_reapplied_after_a_timeout,
+    a_late_crash_does_not_quarantine_the_generation,
 ];
 
 /// Returns a unit that adds a line to `file` at each start.
@@ -30,7 +30,7 @@ fn with(fixture: &Fixture, stable_after: u64, wait_for_newer: u64) -> AgentConfi
     AgentConfig { timings: Timings { stable_after, wait_for_newer, ..Timings::default() }, ..fixture.config() }
 }
 
-async fn a_newer_generation_comes_before_the_one_that_an_agent_ended_over() {
+async fn after_a_crash_a_newer_generation_is_preferred() {
     let mut fixture = Fixture::running().await;
     let count = fixture.path("count");
     let other = fixture.path("other");
@@ -47,7 +47,7 @@ async fn a_newer_generation_comes_before_the_one_that_an_agent_ended_over() {
     assert_eq!(fixture.healthy("api/0").await, api, "what ran went on");
 }
 
-async fn without_a_server_the_old_one_is_taken_up_after_a_while() {
+async fn without_a_server_the_old_generation_is_reapplied_after_a_timeout() {
     let mut fixture = Fixture::running().await;
     let count = fixture.path("count");
     fixture.want(1, &[("web/0", &counted(&count))]);
@@ -61,7 +61,7 @@ async fn without_a_server_the_old_one_is_taken_up_after_a_while() {
     assert!(start.elapsed() >= Duration::from_millis(1_500), "{:?}", start.elapsed());
 }
 
-async fn an_agent_that_ends_long_after_it_took_up_its_generation_delays_nothing() {
+async fn a_late_crash_does_not_quarantine_the_generation() {
     let mut fixture = Fixture::new().await;
     let count = fixture.path("count");
     fixture.start_with(with(&fixture, 50, 60_000)).await;

@@ -12,16 +12,16 @@ use crate::fixture::{Fixture, exec, free_port, name, runs, sh, until};
 use crate::runner::tests;
 
 tests![
-    an_older_generation_is_refused,
+    an_older_generation_is_rejected,
     a_new_revision_replaces_the_old,
-    other_ports_replace_too,
-    without_a_server_the_kept_generation_holds,
-    a_silent_server_is_passed_over,
-    endpoints_are_told_before_the_start_and_after,
-    a_directory_is_of_one_agent_and_one_node,
+    a_port_change_replaces_the_replica,
+    without_a_server_the_saved_generation_applies,
+    the_agent_fails_over_from_an_unresponsive_server,
+    endpoints_are_written_before_the_start_and_kept_current,
+    a_data_directory_belongs_to_one_agent_and_one_node,
 ];
 
-async fn an_older_generation_is_refused() {
+async fn an_older_generation_is_rejected() {
     let mut fixture = Fixture::running().await;
     let unit = exec(&["sleep", "1000"]);
     fixture.want(5, &[("web/0", &unit)]);
@@ -71,7 +71,7 @@ async fn a_new_revision_replaces_the_old() {
     assert_eq!(output, ["version 1", "version 2"]);
 }
 
-async fn other_ports_replace_too() {
+async fn a_port_change_replaces_the_replica() {
     let fixture = Fixture::running().await;
     let mut unit = sh("echo $PORT_HTTP; sleep 1000");
     unit.ports = BTreeMap::from([(name("http"), Port::Dynamic)]);
@@ -86,7 +86,7 @@ async fn other_ports_replace_too() {
     assert_eq!(log, format!("{old}\n{new}\n"));
 }
 
-async fn without_a_server_the_kept_generation_holds() {
+async fn without_a_server_the_saved_generation_applies() {
     let mut fixture = Fixture::running().await;
     let started = fixture.path("started");
     let unit = sh(&format!("echo >> {}; sleep 1000", started.display()));
@@ -98,7 +98,7 @@ async fn without_a_server_the_kept_generation_holds() {
     until("it was started again", || std::fs::read_to_string(&started).unwrap().lines().count() == 2).await;
 }
 
-async fn a_silent_server_is_passed_over() {
+async fn the_agent_fails_over_from_an_unresponsive_server() {
     let mut fixture = Fixture::new().await;
     // It accepts connections, like the kernel of a frozen server, but never answers.
     let silent = std::net::TcpListener::bind(("127.0.0.1", 0)).unwrap();
@@ -110,7 +110,7 @@ async fn a_silent_server_is_passed_over() {
     fixture.healthy("web/0").await;
 }
 
-async fn endpoints_are_told_before_the_start_and_after() {
+async fn endpoints_are_written_before_the_start_and_kept_current() {
     let fixture = Fixture::running().await;
     let mut unit = sh("cat $ICEFIELD_ENDPOINTS/api.json; sleep 1000");
     unit.uses = vec![name("api")];
@@ -135,7 +135,7 @@ async fn endpoints_are_told_before_the_start_and_after() {
     assert_eq!(serde_json::from_slice::<Vec<Endpoint>>(&text).unwrap(), [endpoint]);
 }
 
-async fn a_directory_is_of_one_agent_and_one_node() {
+async fn a_data_directory_belongs_to_one_agent_and_one_node() {
     let mut fixture = Fixture::running().await;
     let second = fixture.try_start().await;
     assert!(matches!(second, Err(AgentError::Running { .. })), "{second:?}");

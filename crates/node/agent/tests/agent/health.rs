@@ -10,16 +10,16 @@ use crate::fixture::{Fixture, check, exec, free_port, name, number_in, runs, sh,
 use crate::runner::tests;
 
 tests![
-    a_check_decides_over_healthy,
+    the_readiness_check_determines_health,
     a_replica_that_fails_its_liveness_check_is_restarted,
     a_replica_that_never_is_alive_is_restarted,
     a_web_server_that_is_not_ready_is_not_restarted,
-    much_output_of_a_check_is_no_harm,
+    large_check_output_is_harmless,
     a_slow_check_is_killed_with_all_that_it_started,
     a_check_leaves_nothing_behind,
 ];
 
-async fn a_check_decides_over_healthy() {
+async fn the_readiness_check_determines_health() {
     let fixture = Fixture::running().await;
     let ready = fixture.path("ready");
     let mut unit = exec(&["sleep", "1000"]);
@@ -86,7 +86,7 @@ async fn a_web_server_that_is_not_ready_is_not_restarted() {
     assert_eq!(fixture.healthy("web/0").await, before);
 }
 
-async fn much_output_of_a_check_is_no_harm() {
+async fn large_check_output_is_harmless() {
     let fixture = Fixture::running().await;
     let mut unit = exec(&["sleep", "1000"]);
     unit.health = Some(check("yes >&2 & sleep 0.1; kill $$!"));

@@ -10,10 +10,10 @@ use crate::fixture::{Fixture, sh, until};
 use crate::runner::tests;
 
 tests![
-    it_ends_and_is_told_of,
-    the_next_agent_tells_of_an_end_that_none_has_seen,
+    a_job_exits_and_is_reported,
+    a_restarted_agent_reports_a_missed_exit,
     without_its_records_it_is_not_run_again,
-    what_it_wrote_stays_when_it_goes,
+    a_removed_job_keeps_its_log,
 ];
 
 fn once(script: &str) -> Unit {
@@ -30,7 +30,7 @@ fn lines(file: &Path) -> usize {
     std::fs::read_to_string(file).unwrap_or_default().lines().count()
 }
 
-async fn it_ends_and_is_told_of() {
+async fn a_job_exits_and_is_reported() {
     let fixture = with_lease().await;
     let starts = fixture.path("starts");
     let script = |then: &str| once(&format!("echo x >> {}; {then}", starts.display()));
@@ -43,7 +43,7 @@ async fn it_ends_and_is_told_of() {
     assert_eq!(lines(&starts), 2, "neither is started anew");
 }
 
-async fn the_next_agent_tells_of_an_end_that_none_has_seen() {
+async fn a_restarted_agent_reports_a_missed_exit() {
     let mut fixture = with_lease().await;
     let starts = fixture.path("starts");
     let go = fixture.path("go");
@@ -75,7 +75,7 @@ async fn without_its_records_it_is_not_run_again() {
     }
 }
 
-async fn what_it_wrote_stays_when_it_goes() {
+async fn a_removed_job_keeps_its_log() {
     let fixture = with_lease().await;
     fixture.want(1, &[("move/0", &once("echo moved"))]);
     fixture.report("move/0", |report| report.state == ReplicaState::Completed).await;

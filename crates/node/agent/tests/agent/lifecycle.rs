@@ -15,12 +15,12 @@ tests![
     a_replica_starts_and_is_healthy,
     a_killed_replica_is_restarted,
     a_crash_loop_backs_off,
-    what_is_not_wanted_is_asked_to_stop,
+    an_unassigned_replica_is_stopped_gracefully,
     a_stubborn_replica_is_killed,
-    a_replica_takes_its_descendants_along,
-    a_missing_program_is_named_and_tried_again,
+    stopping_a_replica_kills_its_descendants,
+    a_missing_executable_is_reported_and_retried,
     a_unit_without_driver_is_refused_once,
-    a_replica_is_told_who_it_is,
+    a_replica_gets_its_identity_in_the_environment,
     an_agent_that_stops_stops_its_replicas,
     a_volume_outlives_its_replica,
     only_the_agent_of_a_small_fleet_asks_for_a_stream,
@@ -84,7 +84,7 @@ async fn a_crash_loop_backs_off() {
     assert!(began.elapsed() >= Duration::from_millis(1_500), "{:?}", began.elapsed());
 }
 
-async fn what_is_not_wanted_is_asked_to_stop() {
+async fn an_unassigned_replica_is_stopped_gracefully() {
     let fixture = Fixture::running().await;
     let output = fixture.path("said");
     let script = format!("trap 'echo bye > {0}; exit 0' TERM; : > {0}; while :; do sleep 0.05; done", output.display());
@@ -117,7 +117,7 @@ async fn a_stubborn_replica_is_killed() {
     assert!(!runs(pid));
 }
 
-async fn a_replica_takes_its_descendants_along() {
+async fn stopping_a_replica_kills_its_descendants() {
     let fixture = Fixture::running().await;
     let near = fixture.path("near");
     let far = fixture.path("far");
@@ -137,7 +137,7 @@ async fn a_replica_takes_its_descendants_along() {
     assert!(!runs(near) && !runs(far), "left over: {} {}", runs(near), runs(far));
 }
 
-async fn a_missing_program_is_named_and_tried_again() {
+async fn a_missing_executable_is_reported_and_retried() {
     let fixture = Fixture::running().await;
     let program = fixture.path("late");
     fixture.want(1, &[("web/0", &exec(&[program.to_str().unwrap()])), ("web/1", &exec(&["python4"]))]);
@@ -167,7 +167,7 @@ async fn a_unit_without_driver_is_refused_once() {
     fixture.healthy("web/0").await;
 }
 
-async fn a_replica_is_told_who_it_is() {
+async fn a_replica_gets_its_identity_in_the_environment() {
     let fixture = Fixture::running().await;
     let reported = fixture.path("told");
     let mut unit = sh(&format!("pwd > {0}.new; env | sort >> {0}.new; mv {0}.new {0}; sleep 1000", reported.display()));

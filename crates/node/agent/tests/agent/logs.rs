@@ -14,7 +14,7 @@ tests![
     much_output_is_bounded_and_the_newest_kept,
     bytes_come_out_as_they_went_in,
     logs_are_read_and_followed,
-    bad_requests_are_answered,
+    invalid_requests_get_error_responses,
 ];
 
 async fn much_output_is_bounded_and_the_newest_kept() {
@@ -76,7 +76,7 @@ async fn logs_are_read_and_followed() {
     assert!(ended.is_ok());
 }
 
-async fn bad_requests_are_answered() {
+async fn invalid_requests_get_error_responses() {
     let fixture = Fixture::running().await;
     fixture.want(1, &[("web/0", &exec(&["sleep", "1000"]))]);
     fixture.healthy("web/0").await;

@@ -14,9 +14,9 @@ use crate::runner::tests;
 tests![
     a_port_that_is_in_use_is_named,
     a_replica_waits_for_the_port_of_one_that_is_stopping,
-    what_took_the_port_of_a_restarting_agent_is_killed,
-    what_took_the_port_of_a_restarting_replica_is_killed,
-    failures_count_on_when_another_agent_takes_over,
+    a_replica_that_hijacks_the_agents_port_is_killed,
+    a_replica_that_hijacks_another_replicas_port_is_killed,
+    the_failure_count_survives_an_agent_restart,
 ];
 
 /// Returns a unit that listens on `port` as soon as nobody else does, and creates the file `taken` then.
@@ -70,7 +70,7 @@ async fn a_replica_waits_for_the_port_of_one_that_is_stopping() {
     assert_eq!(report.restarts, 0);
 }
 
-async fn what_took_the_port_of_a_restarting_agent_is_killed() {
+async fn a_replica_that_hijacks_the_agents_port_is_killed() {
     let mut fixture = Fixture::new().await;
     let listen = SocketAddr::from(([127, 0, 0, 1], free_port()));
     let config = |fixture: &Fixture| AgentConfig { listen, ..fixture.config() };
@@ -87,7 +87,7 @@ async fn what_took_the_port_of_a_restarting_agent_is_killed() {
     assert!(!runs(thief));
 }
 
-async fn what_took_the_port_of_a_restarting_replica_is_killed() {
+async fn a_replica_that_hijacks_another_replicas_port_is_killed() {
     let fixture = Fixture::running().await;
     let port = free_port();
     // It takes a while to listen, so the thief comes first.
@@ -108,7 +108,7 @@ async fn what_took_the_port_of_a_restarting_replica_is_killed() {
     assert_eq!(report.state, ReplicaState::Failed, "it waits, so that it is not faster the next time");
 }
 
-async fn failures_count_on_when_another_agent_takes_over() {
+async fn the_failure_count_survives_an_agent_restart() {
     let mut fixture = Fixture::running().await;
     let unit = Unit { restart: RestartPolicy { attempts: Some(3), ..RestartPolicy::default() }, ..sh("exit 1") };
     fixture.want(1, &[("web/0", &unit)]);

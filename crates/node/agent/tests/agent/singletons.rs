@@ -9,13 +9,13 @@ use crate::fixture::{Fixture, exec, runs, sh, signal, until};
 use crate::runner::tests;
 
 tests![
-    a_singleton_starts_only_with_a_promise,
+    a_singleton_starts_only_with_a_lease,
     a_singleton_does_not_start_on_the_rest_of_an_old_lease,
-    a_killed_agent_takes_its_singletons_along_in_time,
-    an_agent_that_stands_still_takes_its_singletons_along_in_time,
-    an_agent_that_is_cut_off_takes_its_singletons_along_in_time,
+    singletons_of_a_killed_agent_are_fenced_in_time,
+    singletons_of_a_frozen_agent_are_fenced_in_time,
+    singletons_of_a_partitioned_agent_are_fenced_in_time,
     a_quick_restart_of_the_agent_does_a_singleton_no_harm,
-    a_singleton_takes_its_descendants_along,
+    fencing_kills_descendants,
 ];
 
 /// The lease that the stand-in grants to singletons. An agent on a busy machine must be able to restart within it.
@@ -38,7 +38,7 @@ async fn gone_in_time(pid: u32, since: Instant) {
     assert!(took <= LEASE + FENCE_MARGIN, "it ran on for {took:?}");
 }
 
-async fn a_singleton_starts_only_with_a_promise() {
+async fn a_singleton_starts_only_with_a_lease() {
     let fixture = Fixture::running().await;
     fixture.want(1, &[("one/0", &singleton()), ("web/0", &exec(&["sleep", "1000"]))]);
     fixture.healthy("web/0").await;
@@ -72,7 +72,7 @@ async fn a_singleton_does_not_start_on_the_rest_of_an_old_lease() {
     assert_eq!(report.restarts, 0, "{report:?}");
 }
 
-async fn a_killed_agent_takes_its_singletons_along_in_time() {
+async fn singletons_of_a_killed_agent_are_fenced_in_time() {
     let fixture = Fixture::new().await;
     grant_lease(&fixture);
     fixture.want(1, &[("one/0", &singleton()), ("web/0", &exec(&["sleep", "1000"]))]);
@@ -85,7 +85,7 @@ async fn a_killed_agent_takes_its_singletons_along_in_time() {
     assert!(runs(web), "ordinary replicas go on");
 }
 
-async fn an_agent_that_stands_still_takes_its_singletons_along_in_time() {
+async fn singletons_of_a_frozen_agent_are_fenced_in_time() {
     let fixture = Fixture::new().await;
     grant_lease(&fixture);
     fixture.want(1, &[("one/0", &singleton()), ("web/0", &exec(&["sleep", "1000"]))]);
@@ -101,7 +101,7 @@ async fn an_agent_that_stands_still_takes_its_singletons_along_in_time() {
     agent.wait().unwrap();
 }
 
-async fn an_agent_that_is_cut_off_takes_its_singletons_along_in_time() {
+async fn singletons_of_a_partitioned_agent_are_fenced_in_time() {
     let fixture = Fixture::running().await;
     grant_lease(&fixture);
     fixture.want(1, &[("one/0", &singleton()), ("web/0", &exec(&["sleep", "1000"]))]);
@@ -126,7 +126,7 @@ async fn a_quick_restart_of_the_agent_does_a_singleton_no_harm() {
     assert!(runs(pid));
 }
 
-async fn a_singleton_takes_its_descendants_along() {
+async fn fencing_kills_descendants() {
     let mut fixture = Fixture::running().await;
     grant_lease(&fixture);
     let child = fixture.path("child");

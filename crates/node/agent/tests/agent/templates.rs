@@ -7,7 +7,7 @@ use crate::fixture::{Fixture, exec, sh, until};
 use crate::runner::tests;
 
 tests![
-    a_template_that_takes_too_much_keeps_its_own_replica_from_starting_only,
+    a_template_over_its_limits_blocks_only_its_own_replica,
     a_rendered_file_is_there_before_the_start
 ];
 
@@ -20,7 +20,7 @@ fn with_template(unit: Unit, template: &str) -> Unit {
     Unit { files: [("app.conf".to_owned(), file)].into(), ..unit }
 }
 
-async fn a_template_that_takes_too_much_keeps_its_own_replica_from_starting_only() {
+async fn a_template_over_its_limits_blocks_only_its_own_replica() {
     let fixture = Fixture::running().await;
     let sleep = || exec(&["sleep", "1000"]);
     let set = r#"{% set n=namespace(x="aaaaaaaa") %}{% for i in range(40) %}{% set n.x=n.x~n.x %}{% endfor %}"#;

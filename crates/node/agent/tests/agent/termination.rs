@@ -10,13 +10,13 @@ use crate::fixture::{Fixture, exec, number_in, runs, sh, signal, until};
 use crate::runner::tests;
 
 tests![
-    what_a_start_script_started_has_the_grace_period,
-    what_has_left_its_session_has_the_grace_period,
-    a_program_is_asked_to_end_though_its_supervisor_cannot_be_told,
-    what_a_killed_program_leaves_is_asked_to_end,
-    what_ignores_the_signal_is_killed_in_time,
+    children_of_a_start_script_get_the_grace_period,
+    processes_in_another_session_get_the_grace_period,
+    the_stop_signal_is_sent_even_if_the_stop_request_cannot_be_written,
+    orphans_of_a_killed_process_get_the_stop_signal,
+    a_process_that_ignores_the_stop_signal_is_killed,
     the_main_process_alone_gets_a_signal_that_is_meant_for_it,
-    a_program_that_goes_into_the_background_is_told_to_stay,
+    a_daemonizing_process_gets_a_foreground_hint,
 ];
 
 /// Returns a unit whose start script calls another script through `launcher`. That one takes half a second to end, and notes in the
@@ -49,15 +49,15 @@ async fn exits_gracefully(launcher: &str) {
     assert!(!runs(pid));
 }
 
-async fn what_a_start_script_started_has_the_grace_period() {
+async fn children_of_a_start_script_get_the_grace_period() {
     exits_gracefully("").await;
 }
 
-async fn what_has_left_its_session_has_the_grace_period() {
+async fn processes_in_another_session_get_the_grace_period() {
     exits_gracefully("setsid --wait").await;
 }
 
-async fn a_program_is_asked_to_end_though_its_supervisor_cannot_be_told() {
+async fn the_stop_signal_is_sent_even_if_the_stop_request_cannot_be_written() {
     let fixture = Fixture::running().await;
     let (unit, notes) = wrapped(&fixture, "");
     fixture.want(1, &[("web/0", &unit)]);
@@ -71,7 +71,7 @@ async fn a_program_is_asked_to_end_though_its_supervisor_cannot_be_told() {
     assert!(std::fs::read_to_string(&notes).unwrap().ends_with("asked\nended well\n"));
 }
 
-async fn what_a_killed_program_leaves_is_asked_to_end() {
+async fn orphans_of_a_killed_process_get_the_stop_signal() {
     let fixture = Fixture::running().await;
     let (unit, notes) = wrapped(&fixture, "");
     fixture.want(1, &[("web/0", &unit)]);
@@ -82,7 +82,7 @@ async fn what_a_killed_program_leaves_is_asked_to_end() {
     assert_eq!(std::fs::read_to_string(&notes).unwrap(), "asked\nended well\n");
 }
 
-async fn what_ignores_the_signal_is_killed_in_time() {
+async fn a_process_that_ignores_the_stop_signal_is_killed() {
     let fixture = Fixture::running().await;
     let pid = fixture.path("pid");
     let script = format!("sh -c 'trap : TERM; echo $$$$ > {}; while :; do sleep 0.05; done'; :", pid.display());
@@ -116,7 +116,7 @@ async fn the_main_process_alone_gets_a_signal_that_is_meant_for_it() {
     until("the other one is killed after the main process", || !runs(other)).await;
 }
 
-async fn a_program_that_goes_into_the_background_is_told_to_stay() {
+async fn a_daemonizing_process_gets_a_foreground_hint() {
     let fixture = Fixture::running().await;
     fixture.want(1, &[("web/0", &sh("setsid sleep 1000 & sleep 0.3"))]);
     let failed = fixture.report("web/0", |report| report.state == ReplicaState::Failed).await;

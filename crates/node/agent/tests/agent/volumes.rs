@@ -11,7 +11,7 @@ use crate::runner::tests;
 tests![
     a_volume_that_is_in_use_is_not_used_twice,
     a_replica_starts_only_after_its_volume_is_recorded_and_never_on_a_replacement,
-    a_mount_that_cannot_be_made_says_what_is_missing,
+    a_failed_mount_reports_the_missing_tool,
 ];
 
 async fn a_volume_that_is_in_use_is_not_used_twice() {
@@ -59,7 +59,7 @@ async fn a_replica_starts_only_after_its_volume_is_recorded_and_never_on_a_repla
     fixture.healthy("db/0").await;
 }
 
-async fn a_mount_that_cannot_be_made_says_what_is_missing() {
+async fn a_failed_mount_reports_the_missing_tool() {
     let fixture = Fixture::running().await;
     fixture.cluster.grant_lease(Some(Millis::new(10_000)));
     let mut unit = exec(&["sleep", "1000"]);

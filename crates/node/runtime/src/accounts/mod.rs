@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_directory_is_told_before_a_program_fails_by_it() {
+    fn an_inaccessible_directory_is_reported_before_the_start() {
         let refused = account_below(0o700, own(&["root"]), None).unwrap_err();
         assert!(refused.retry && refused.message.contains("run `chmod o+x /"), "{refused:?}");
         assert!(account_below(0o700, own(&["root"]), Some("root")).unwrap().unwrap().is_root());
@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_tells_names_and_numbers_of_whom_it_allows() {
+    fn an_agent_reports_allowed_users_by_name_and_id() {
         let drivers = |users| Accounts::open(users, &DataDir::new("/nowhere")).drivers();
         let of_root = drivers(own(&["root", "1234567"]));
         let users: Vec<&String> = of_root.iter().filter(|driver| driver.starts_with("user:")).collect();

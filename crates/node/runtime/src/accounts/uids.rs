@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_keeps_its_number_and_no_other_gets_it() {
+    fn a_service_keeps_its_uid_exclusively() {
         let directory = tempfile::tempdir().unwrap();
         let dirs = DataDir::new(directory.path());
         let mut uids = UidAllocator::open(&dirs);
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_are_used_again_only_when_nothing_is_left_of_a_service() {
+    fn uids_are_reused_only_when_they_own_no_files() {
         let directory = tempfile::tempdir().unwrap();
         let dirs = DataDir::new(directory.path());
         let mut uids = UidAllocator::open(&dirs);
@@ -148,7 +148,7 @@ mod tests {
         use super::*;
 
         #[test]
-        fn without_the_record_numbers_that_own_something_are_left_alone() {
+        fn without_the_record_uids_that_own_files_stay_reserved() {
             icefield_lab::require::root();
             let directory = tempfile::tempdir().unwrap();
             let dirs = DataDir::new(directory.path());

@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn programs_are_looked_for_where_everybody_can_come_to() {
+    fn the_service_path_has_only_world_accessible_directories() {
         let closed = tempfile::tempdir().unwrap();
         open(closed.path(), 0o700).unwrap();
         let inside = closed.path().join("bin");

@@ -123,14 +123,14 @@ mod tests {
     }
 
     #[test]
-    fn a_disk_is_looked_at_again_before_it_can_be_full() {
+    fn a_disk_is_polled_again_before_it_can_fill_up() {
         for (gibibytes, seconds) in [(0, 2), (12, 12), (4000, 30)] {
             assert_eq!(poll_interval(gibibytes << 30), Duration::from_secs(seconds), "{gibibytes} GiB");
         }
     }
 
     #[test]
-    fn a_disk_at_the_bound_does_not_come_and_go() {
+    fn a_disk_at_the_threshold_does_not_flap() {
         const MIB: u64 = 1 << 20;
         let cases = [(65, false, false), (63, false, true), (90, true, true), (97, true, false)];
         for (free, was_full, full) in cases {

@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn is_in_memory_and_for_the_agent_alone() {
+    fn is_on_tmpfs_and_private_to_the_agent() {
         let root = tempfile::tempdir().unwrap();
         let dirs = DataDir::new(root.path());
         open(&dirs, false).unwrap();
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_from_before_the_machine_was_restarted_is_made_anew() {
+    fn a_dangling_symlink_is_recreated_after_a_reboot() {
         let root = tempfile::tempdir().unwrap();
         let dirs = DataDir::new(root.path());
         symlink("/dev/shm/icefield-that-is-gone", dirs.private()).unwrap();
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_others_may_enter_is_refused() {
+    fn a_directory_that_others_may_enter_is_rejected() {
         let root = tempfile::tempdir().unwrap();
         let directory = root.path().join("open");
         fs::create_dir(&directory).unwrap();

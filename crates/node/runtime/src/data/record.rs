@@ -65,7 +65,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_comes_back_and_junk_is_named() {
+    fn records_round_trip_and_corruption_is_reported() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("a.json");
         assert!(read::<Vec<u32>>(&path).unwrap().is_none());
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_published_can_be_read_by_all() {
+    fn published_records_are_world_readable() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("a.json");
         publish(&path, &1).unwrap();

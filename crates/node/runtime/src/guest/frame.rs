@@ -81,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_frame_without_end_is_refused() {
+    fn an_oversized_frame_is_rejected() {
         let error = Frame::read(&mut [5, 255, 255, 255, 255].chain(io::repeat(0))).unwrap_err();
         assert_eq!(error.kind(), io::ErrorKind::InvalidData);
     }

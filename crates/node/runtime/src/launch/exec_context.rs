@@ -165,7 +165,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_agent_that_is_not_root_gives_what_it_can() {
+    fn a_rootless_agent_applies_only_unprivileged_settings() {
         let run = Run::Exec { command: vec!["true".into()] };
         let mut unit = Unit::new(run, Cpu::from_millis(1), Bytes::new(1));
         unit.volumes.insert("data".parse().unwrap(), Volume::default());

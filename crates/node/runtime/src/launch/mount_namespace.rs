@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mount_keeps_what_it_forbids() {
+    fn a_remount_keeps_restrictive_flags() {
         let line = "36 35 98:0 / /mnt/a\\040b\\134 rw,nosuid,noexec,relatime master:1 - ext4 /dev/sda rw";
         let mount = MountInfo::from_line(line).unwrap();
         assert_eq!(flags(&mount), MountFlags::NOSUID | MountFlags::NOEXEC);

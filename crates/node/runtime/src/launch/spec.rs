@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_is_described_in_words() {
+    fn outcomes_have_readable_messages() {
         let words = |outcome: Outcome| outcome.to_string();
         assert_eq!(words(Outcome::Exited { code: 3, left: None }), "exited with status 3");
         assert_eq!(

@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_run_goes_on_where_the_last_one_stopped() {
+    fn the_next_run_appends_to_the_same_log() {
         let directory = tempfile::tempdir().unwrap();
         log(directory.path(), 10, 2).write(b"first\n");
         log(directory.path(), 10, 2).write(b"second\n");
@@ -226,7 +226,7 @@ mod tests {
     proptest::proptest! {
         /// Checks that the kept output is the end of what was written, in whole lines and within the limits.
         #[test]
-        fn what_is_kept_is_the_end_of_what_was_written(pieces in proptest::collection::vec("[a-c\n]{0,12}", 0..40)) {
+        fn the_retained_log_is_a_suffix_of_the_output(pieces in proptest::collection::vec("[a-c\n]{0,12}", 0..40)) {
             let directory = tempfile::tempdir().unwrap();
             let mut log = log(directory.path(), 16, 3);
             pieces.iter().for_each(|piece| log.write(piece.as_bytes()));
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn a_writer_that_goes_on_finds_room_in_the_same_file() {
+    fn copy_truncate_keeps_the_writers_file() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("log");
         let mut writer = OpenOptions::new().create(true).append(true).open(&path).unwrap();

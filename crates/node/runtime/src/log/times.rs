@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn output_of_another_writer_gets_the_time_of_the_last_look() {
+    fn output_of_another_writer_gets_the_time_of_the_last_poll() {
         let mut written = Written::new();
         for time in [0, 5000, 10_000] {
             record_time(&written.path(), at(time));

@@ -35,7 +35,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_effective_ones_count() {
+    fn parses_effective_ids() {
         let status = "Name:\tpostgres\nUid:\t0\t105\t0\t105\nGid:\t0\t110\t0\t110\nGroups:\t109 110 \nNStgid:\t7\n";
         assert_eq!(Credentials::parse(status), Some(Credentials { uid: 105, gid: 110, groups: vec![109, 110] }));
         assert_eq!(Credentials::parse("Uid:\t0\n"), None);

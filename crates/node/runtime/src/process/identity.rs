@@ -93,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_very_process_is_alive() {
+    fn a_reused_pid_is_not_alive() {
         let own = Process::of(std::process::id()).unwrap();
         assert!(own.is_alive());
         assert!(!Process { start: own.start + 1, ..own.clone() }.is_alive(), "another start time");

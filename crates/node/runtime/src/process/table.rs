@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_stat_line_is_none() {
+    fn a_malformed_stat_line_is_rejected() {
         for text in ["", "42", "42 (a", "42 (a) S", "x (a) S 1 2 3"] {
             assert_eq!(Entry::parse(text), None, "{text:?}");
         }

@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_of_a_moment_is_none() {
+    fn a_partially_written_deadline_is_ignored() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("fence");
         assert_eq!(read(&path), None);
@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn it_runs_out_at_the_moment_that_was_set_last() {
+    async fn the_fence_expires_at_the_latest_deadline() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("fence");
         let start = Uptime::now();

@@ -90,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_depends_on_the_node_is_written_out() {
+    fn the_drop_in_has_the_node_specific_settings() {
         let program = ProgramSpec {
             program: "/nix/store/x/bin/web".into(),
             arguments: ["web", "--port=80", "$x"].map(str::to_owned).into(),

@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn an_end_is_described_by_its_cause() {
+    fn an_exit_is_described_by_its_cause() {
         let limit = Bytes::new(64 << 20);
         let words = |text: &str| state(text).outcome(limit).to_string();
         let ended = |result: &str, code: i32, status: i32| {

@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_as_it_is_to_be_is_put_right_and_nothing_is_left() {
+    fn install_repairs_drift_and_uninstall_removes_everything() {
         let root = tempfile::tempdir().unwrap();
         let directory = root.path();
         let text = "[Unit]\n";

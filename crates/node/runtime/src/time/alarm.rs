@@ -58,7 +58,7 @@ mod tests {
     const MS: Duration = Duration::from_millis(1);
 
     #[tokio::test]
-    async fn moments_come_in_whatever_order_they_are_asked_for() {
+    async fn alarms_fire_in_any_order_of_scheduling() {
         let mut alarm = Alarm::new().unwrap();
         let start = Instant::now();
         alarm.at(start).await;

@@ -303,7 +303,7 @@ fn an_abandoned_upload_is_released_although_the_replica_does_not_read() {
 }
 
 #[test]
-fn a_refusal_is_read_although_the_replica_resets_the_upload() {
+fn an_error_response_is_read_although_the_replica_resets_the_upload() {
     // Without a length, a part of the response may have been lost with the connection.
     for (headers, is_complete) in [("Content-Length: 2\r\n", true), ("", false)] {
         run(async {

@@ -167,7 +167,7 @@ fn is_final(report: &SystemReport) -> bool {
 }
 
 #[tokio::test]
-async fn a_node_comes_to_its_system() {
+async fn a_node_activates_its_system() {
     let host = FakeHost::with(&["v1", "v2"]);
     let mut running = host.start();
     running.ask(host.desired("v2", 1));
@@ -184,7 +184,7 @@ async fn a_node_comes_to_its_system() {
 }
 
 #[tokio::test]
-async fn what_is_not_in_the_store_is_fetched() {
+async fn a_missing_system_is_fetched() {
     let host = FakeHost::with(&["v1", "v2"]);
     let run = |program: &str, arguments: &[&str]| {
         let output = Command::new(program).args(arguments).envs(&host.environment).output().unwrap();
@@ -205,7 +205,7 @@ async fn what_is_not_in_the_store_is_fetched() {
 }
 
 #[tokio::test]
-async fn whatever_fails_or_hangs_the_system_before_stays() {
+async fn any_failure_or_hang_keeps_the_previous_system() {
     for (step, how, end) in [
         ("realise", "fail", SystemState::Failed),
         ("realise", "hang", SystemState::Failed),
@@ -235,7 +235,7 @@ async fn whatever_fails_or_hangs_the_system_before_stays() {
 }
 
 #[tokio::test]
-async fn a_node_that_loses_the_servers_goes_back_by_itself_also_after_its_agent_was_ended() {
+async fn a_node_that_loses_the_servers_rolls_back_even_after_an_agent_restart() {
     let host = FakeHost::with(&["v1", "v2"]);
     let mut running = host.start();
     running.ask(host.desired("v2", 1));
@@ -250,7 +250,7 @@ async fn a_node_that_loses_the_servers_goes_back_by_itself_also_after_its_agent_
 }
 
 #[tokio::test]
-async fn a_node_whose_replicas_or_health_fail_goes_back() {
+async fn an_unhealthy_node_rolls_back() {
     let host = FakeHost::with(&["v1", "v2"]);
     let mut running = host.start();
     running.ask(host.desired("v2", 1));
@@ -275,7 +275,7 @@ async fn a_node_whose_replicas_or_health_fail_goes_back() {
 }
 
 #[tokio::test]
-async fn a_switch_that_runs_apart_is_waited_for_by_the_next_agent() {
+async fn a_restarted_agent_waits_for_a_detached_switch() {
     let host = FakeHost::with(&["v1", "v2"]);
     // As with systemd-run, the started command goes on when this one is killed.
     let script = r#"
@@ -319,7 +319,7 @@ async fn a_switch_that_runs_apart_is_waited_for_by_the_next_agent() {
 }
 
 #[tokio::test]
-async fn another_kernel_is_come_to_by_a_restart_of_the_drained_machine() {
+async fn a_new_kernel_reboots_the_drained_machine() {
     let host = FakeHost::with(&["v1", "v2:other"]);
     let mut running = host.start();
     running.ask(host.desired("v2", 1));
@@ -338,7 +338,7 @@ async fn another_kernel_is_come_to_by_a_restart_of_the_drained_machine() {
 }
 
 #[tokio::test]
-async fn what_is_damaged_is_not_switched_to() {
+async fn a_corrupt_system_is_not_activated() {
     let host = FakeHost::with(&["v1", "v2"]);
     let unit = fs::canonicalize(Path::new(host.system("v2").as_str()).join("etc")).unwrap().join("app.service");
     Command::new("chmod").arg("u+w").arg(&unit).status().unwrap();
@@ -352,7 +352,7 @@ async fn what_is_damaged_is_not_switched_to() {
 }
 
 #[tokio::test]
-async fn drift_is_told_and_what_is_ours_is_put_right() {
+async fn drift_is_reported_and_corrected_unless_the_profile_was_changed() {
     let host = FakeHost::with(&["v1", "v2"]);
     let mut running = host.start();
     running.ask(host.desired("v2", 1));

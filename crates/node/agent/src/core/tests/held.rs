@@ -8,7 +8,7 @@ fn hold(world: &mut World, is_held: bool) {
 }
 
 #[test]
-fn a_held_replica_ends_and_starts_again_when_it_is_let_go() {
+fn a_held_replica_stops_and_restarts_when_released() {
     let mut world = World::new(plan(&[("web/0", &unit(1, None))]));
     let id = "web/0".parse().unwrap();
     assert_eq!(world.act(), ["start web/0"]);
@@ -26,7 +26,7 @@ fn a_held_replica_ends_and_starts_again_when_it_is_let_go() {
 }
 
 #[test]
-fn a_held_replica_that_goes_is_removed() {
+fn an_unassigned_held_replica_is_removed() {
     let mut world = World::new(plan(&[("web/0", &unit(1, None))]));
     hold(&mut world, true);
     assert!(world.act().is_empty(), "it does not start");

@@ -107,7 +107,7 @@ impl RealProcesses {
 proptest! {
     /// HealthState that nothing runs twice, whatever happens in whatever order, and that in the end exactly the planned replicas run.
     #[test]
-    fn nothing_runs_twice_and_all_comes_to_rest(steps in steps(), last in [0u32..3, 0u32..3, 0u32..3]) {
+    fn nothing_runs_twice_and_the_node_converges(steps in steps(), last in [0u32..3, 0u32..3, 0u32..3]) {
         let mut world = World::new(versions([0, 0, 0]));
         let mut truth = RealProcesses::default();
         for step in steps {

@@ -185,7 +185,7 @@ fn incarnation(unit: &Unit) -> Incarnation {
 }
 
 #[test]
-fn a_good_check_needs_no_decision_only_after_another_good_one() {
+fn only_consecutive_passing_checks_take_the_fast_path() {
     let mut world = World::new(plan(&[("web/0", &unit(1, Some(health())))]));
     let id = "web/0".parse().unwrap();
     let record_repeat_pass = |world: &mut World| {
@@ -204,7 +204,7 @@ fn a_good_check_needs_no_decision_only_after_another_good_one() {
 }
 
 #[test]
-fn a_run_of_an_earlier_agent_goes_on_with_the_volumes_that_it_has() {
+fn an_adopted_run_keeps_its_volumes() {
     let unit = unit(1, None);
     let text = format!(r#"{{"revision":"{}","ports":{{}},"address":"10.0.0.1"}}"#, unit.revision());
     let earlier: Incarnation = serde_json::from_str(&text).unwrap();

@@ -28,7 +28,7 @@ fn settled(world: &mut World) -> (ReplicaState, Option<Exit>) {
 }
 
 #[test]
-fn ends_well_or_not_and_stays_so() {
+fn a_finished_job_keeps_its_result() {
     for (code, state) in
         [(Some(0), ReplicaState::Completed), (Some(3), ReplicaState::Failed), (None, ReplicaState::Failed)]
     {
@@ -41,7 +41,7 @@ fn ends_well_or_not_and_stays_so() {
 }
 
 #[test]
-fn what_could_not_be_started_is_over() {
+fn a_job_that_cannot_start_has_failed() {
     let mut world = World::new(plan(&[("job/3", &once())]));
     assert_eq!(world.act(), ["start job/3"]);
     world.on_event("job/3", Event::NotStarted { message: "no such file".into(), retry: true });
@@ -58,7 +58,7 @@ fn is_not_replaced_for_another_address() {
 }
 
 #[test]
-fn one_that_an_agent_finds_ended_is_not_started_and_told_of() {
+fn a_job_found_exited_is_reported_and_not_restarted() {
     let mut world = World::new(plan(&[("job/3", &once()), ("job/4", &once())]));
     let exit = Exit { code: Some(0), took: Millis::new(7) };
     let incarnation = incarnation(&once());
@@ -78,7 +78,7 @@ fn one_that_an_agent_finds_ended_is_not_started_and_told_of() {
 }
 
 #[test]
-fn one_that_was_stopped_is_over() {
+fn a_stopped_job_is_finished() {
     let mut world = running();
     world.stopped = true;
     assert_eq!(world.act(), ["stop job/3"]);

@@ -11,7 +11,7 @@ pub(super) fn up(unit: &Unit) -> World {
 }
 
 #[test]
-fn without_a_check_it_is_healthy_once_it_has_lived() {
+fn without_a_check_a_replica_is_healthy_after_a_minimum_uptime() {
     let mut world = up(&unit(1, None));
     assert_eq!((world.report().as_str(), world.due()), ("running 0", Some(500)));
     assert_eq!(world.at(500), NOTHING);
@@ -19,7 +19,7 @@ fn without_a_check_it_is_healthy_once_it_has_lived() {
 }
 
 #[test]
-fn a_crash_loop_pauses_longer_and_longer() {
+fn a_crash_loop_increases_the_backoff() {
     let mut world = up(&unit(1, None));
     let mut starts = Vec::new();
     for _ in 0..12 {
@@ -34,7 +34,7 @@ fn a_crash_loop_pauses_longer_and_longer() {
 }
 
 #[test]
-fn what_has_used_its_attempts_stays_down_until_something_else_is_wanted() {
+fn a_replica_at_its_restart_limit_stays_down_until_its_spec_changes() {
     let policy = RestartPolicy { backoff: Millis::new(1_000), attempts: Some(2), ..RestartPolicy::default() };
     let patient = Unit { restart: policy, ..unit(1, None) };
     let mut world = up(&patient);
@@ -52,7 +52,7 @@ fn what_has_used_its_attempts_stays_down_until_something_else_is_wanted() {
 }
 
 #[test]
-fn what_is_never_restarted_is_not_by_the_next_agent_either() {
+fn disabled_restarts_survive_an_agent_restart() {
     let once = Unit { restart: RestartPolicy::NEVER, ..unit(1, None) };
     let mut world = World::new(plan(&[("web/0", &once)]));
     let incarnation = incarnation(&once);
@@ -68,7 +68,7 @@ fn what_is_never_restarted_is_not_by_the_next_agent_either() {
 }
 
 #[test]
-fn what_was_well_is_started_at_once_and_forgiven_later() {
+fn a_healthy_replica_restarts_immediately_and_its_backoff_resets() {
     let mut world = up(&unit(1, None));
     world.at(500);
     world.on_event("web/0", ended("killed by SIGKILL"));
@@ -86,7 +86,7 @@ fn what_was_well_is_started_at_once_and_forgiven_later() {
 }
 
 #[test]
-fn a_check_is_asked_often_at_first_and_then_in_its_interval() {
+fn checks_run_often_at_startup_and_then_at_their_interval() {
     let mut world = up(&unit(1, Some(health())));
     let mut asked = Vec::new();
     assert_eq!(world.act(), ["probe web/0"]);
@@ -109,7 +109,7 @@ fn a_check_is_asked_often_at_first_and_then_in_its_interval() {
 }
 
 #[test]
-fn a_late_answer_does_not_shift_the_interval() {
+fn a_late_result_does_not_shift_the_interval() {
     let mut world = up(&unit(1, Some(health())));
     assert_eq!(world.act(), ["probe web/0"]);
     world.now = Duration::from_millis(400);
@@ -122,7 +122,7 @@ fn a_late_answer_does_not_shift_the_interval() {
 }
 
 #[test]
-fn what_is_not_wanted_is_stopped_killed_and_removed() {
+fn an_unassigned_replica_is_stopped_killed_and_removed() {
     let mut world = up(&unit(1, None));
     world.plan = Some(plan(&[]));
     assert_eq!(world.act(), ["stop web/0"]);
@@ -135,7 +135,7 @@ fn what_is_not_wanted_is_stopped_killed_and_removed() {
 }
 
 #[test]
-fn a_change_while_it_stops_waits_for_the_end() {
+fn a_change_during_shutdown_waits_for_the_exit() {
     let old = unit(1, None);
     let new = unit(2, None);
     let mut world = up(&old);
@@ -154,7 +154,7 @@ fn a_change_while_it_stops_waits_for_the_end() {
 }
 
 #[test]
-fn what_is_being_started_and_not_wanted_is_stopped_until_it_is() {
+fn cancelling_a_start_is_retried_until_it_succeeds() {
     let old = unit(1, None);
     let new = unit(2, None);
     let mut world = World::new(plan(&[("web/0", &old)]));
@@ -173,7 +173,7 @@ fn what_is_being_started_and_not_wanted_is_stopped_until_it_is() {
 }
 
 #[test]
-fn what_an_earlier_agent_was_starting_is_waited_for() {
+fn an_adopted_start_is_awaited() {
     let unit = unit(1, None);
     let mut world = World::new(plan(&[("web/0", &unit)]));
     let incarnation = incarnation(&unit);
@@ -197,7 +197,7 @@ fn another_address_is_another_incarnation() {
 }
 
 #[test]
-fn what_cannot_be_started_is_tried_again_or_not() {
+fn only_retryable_start_errors_are_retried() {
     let mut world = World::new(plan(&[("web/0", &unit(1, None))]));
     world.act();
     world.on_event("web/0", Event::NotStarted { message: "executable not found".into(), retry: true });
@@ -210,7 +210,7 @@ fn what_cannot_be_started_is_tried_again_or_not() {
 }
 
 #[test]
-fn what_was_running_is_taken_over_as_it_was() {
+fn a_running_replica_is_adopted_unchanged() {
     let unit = unit(1, Some(health()));
     let mut world = World::new(plan(&[("web/0", &unit)]));
     world.state.adopt("web/0".parse().unwrap(), found_running(&unit, true), world.now);
@@ -221,7 +221,7 @@ fn what_was_running_is_taken_over_as_it_was() {
 }
 
 #[test]
-fn without_a_plan_what_runs_goes_on() {
+fn replicas_keep_running_without_a_node_config() {
     let unit = unit(1, Some(health()));
     let mut world = World::new(plan(&[]));
     world.plan = None;
@@ -262,7 +262,7 @@ fn called(version: u32) -> Unit {
 }
 
 #[test]
-fn what_is_called_runs_on_until_its_callers_know() {
+fn a_replica_with_ports_drains_before_it_stops() {
     let mut world = up(&called(1));
     world.at(500);
     world.plan = Some(plan(&[("web/0", &called(2))]));
@@ -277,13 +277,13 @@ fn what_is_called_runs_on_until_its_callers_know() {
 }
 
 #[test]
-fn an_attempt_of_a_job_is_called_by_nobody() {
+fn a_job_attempt_is_not_drained() {
     assert_eq!(crate::core::drain(&called(1)), Unit::default_drain());
     assert_eq!(crate::core::drain(&Unit { once: true, ..called(1) }), icefield_spec::Millis::default());
 }
 
 #[test]
-fn what_is_wanted_again_before_it_was_to_end_runs_on() {
+fn a_draining_replica_that_is_reassigned_keeps_running() {
     let mut world = up(&called(1));
     world.at(500);
     world.plan = Some(plan(&[]));
@@ -298,7 +298,7 @@ fn what_is_wanted_again_before_it_was_to_end_runs_on() {
 }
 
 #[test]
-fn what_ends_before_it_was_to_is_replaced_at_once() {
+fn a_replica_that_exits_while_draining_is_replaced_immediately() {
     let mut world = up(&called(1));
     world.at(500);
     world.plan = Some(plan(&[("web/0", &called(2))]));
@@ -308,7 +308,7 @@ fn what_ends_before_it_was_to_is_replaced_at_once() {
 }
 
 #[test]
-fn what_is_held_back_is_not_started_and_says_what_it_waits_for() {
+fn a_blocked_replica_is_not_started_and_reports_why() {
     let unit = unit(1, None);
     let mut world = World::new(plan(&[("web/0", &unit)]));
     let held = |world: &mut World, why: &[(&str, &str)]| {
@@ -339,7 +339,7 @@ fn what_is_held_back_is_not_started_and_says_what_it_waits_for() {
 }
 
 #[test]
-fn what_is_to_be_renewed_is_stopped_and_started_once() {
+fn a_requested_restart_happens_once() {
     let unit = unit(1, None);
     let mut world = World::new(plan(&[("web/0", &unit)]));
     assert_eq!(world.act(), ["start web/0"]);

@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_that_never_answers_is_given_up() {
+    async fn a_request_to_an_unresponsive_server_times_out() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let sink = HttpSink { request_timeout: Duration::from_millis(200), ..sink(url.clone()) };

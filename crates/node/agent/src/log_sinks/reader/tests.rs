@@ -127,7 +127,7 @@ fn deleted_output_is_counted() {
 }
 
 #[test]
-fn the_end_of_a_removed_replica_is_sent() {
+fn the_last_lines_of_a_removed_replica_are_sent() {
     let mut node = Node::new();
     node.write("web/0", SMALL, &["a\n"]);
     assert_eq!(node.rest(), "a ");
@@ -157,7 +157,7 @@ fn a_log_that_systemd_writes_is_followed_when_it_is_truncated() {
 }
 
 #[test]
-fn a_line_waits_for_its_end_but_not_for_ever() {
+fn a_partial_line_is_sent_after_a_timeout() {
     let mut node = Node::new();
     node.write("web/0", SMALL, &["whole\nha"]);
     assert_eq!(node.rest(), "whole ");
@@ -169,7 +169,7 @@ fn a_line_waits_for_its_end_but_not_for_ever() {
 }
 
 #[test]
-fn long_lines_are_divided_between_characters() {
+fn long_lines_are_split_at_character_boundaries() {
     let line = "ä".repeat(150);
     let divided: Vec<&[u8]> = parts(line.as_bytes(), 101);
     assert_eq!(divided.iter().map(|part| part.len()).collect::<Vec<_>>(), [100, 100, 100]);

@@ -15,10 +15,10 @@ use crate::fixture::{Fixture, check, sh, signal, until};
 use crate::runner::tests;
 
 tests![
-    a_program_and_its_checks_have_what_was_declared,
+    process_settings_apply_to_the_replica_and_its_checks,
     a_program_writes_only_to_its_own_directories,
-    a_limit_above_that_of_the_agent_is_refused,
-    what_only_root_can_give_is_told_of,
+    a_limit_above_that_of_the_agent_is_rejected,
+    settings_that_need_root_are_reported,
     root_has_only_the_declared_capabilities,
 ];
 
@@ -45,7 +45,7 @@ fn reporting_unit(script: &str, declared: Value) -> Unit {
     Unit { process: process(declared), ..with_volume(&script) }
 }
 
-async fn a_program_and_its_checks_have_what_was_declared() {
+async fn process_settings_apply_to_the_replica_and_its_checks() {
     let group = |text: &str| Privilege::Group(text.parse().unwrap());
     let chown = Privilege::Capability("CHOWN".parse().unwrap());
     let fixture = node(&[group("4321"), group("4322"), chown]).await;
@@ -105,7 +105,7 @@ async fn a_program_writes_only_to_its_own_directories() {
     fixture.report("web/0", |report| report.state == ReplicaState::Healthy && report.pid != Some(first)).await;
 }
 
-async fn a_limit_above_that_of_the_agent_is_refused() {
+async fn a_limit_above_that_of_the_agent_is_rejected() {
     let fixture = Fixture::running().await;
     let mut unit = sh("exec sleep 1000");
     unit.process = process(json!({"limits": {"nofile": 4_000_000_000_u32}}));
@@ -114,7 +114,7 @@ async fn a_limit_above_that_of_the_agent_is_refused() {
     assert!(message.contains("the limit nofile = 4000000000 exceeds"), "{message}");
 }
 
-async fn what_only_root_can_give_is_told_of() {
+async fn settings_that_need_root_are_reported() {
     let fixture = Fixture::running().await;
     let mut unit = sh("umask > umask; exec sleep 1000");
     unit.process = process(json!({"umask": "027", "groups": ["4321"], "private_tmp": true}));

@@ -8,11 +8,11 @@ use crate::fixture::{Fixture, check, exec, number_in, runs, sh};
 use crate::runner::tests;
 
 tests![
-    a_replica_that_takes_too_much_memory_is_killed_and_told_so,
-    one_killed_process_among_several_is_told,
-    groups_come_and_go,
+    an_oom_kill_is_reported,
+    an_oom_kill_of_a_child_process_is_reported,
+    cgroups_are_created_and_removed,
     a_health_check_has_the_limits_of_its_replica,
-    a_pulled_plug_kills_what_has_left_its_session,
+    kill_all_kills_processes_that_left_their_session,
 ];
 
 async fn node_with_cgroups() -> Fixture {
@@ -30,7 +30,7 @@ fn groups(fixture: &Fixture) -> Vec<String> {
     groups.iter().filter_map(|group| group.as_str().map(str::to_owned)).collect()
 }
 
-async fn a_replica_that_takes_too_much_memory_is_killed_and_told_so() {
+async fn an_oom_kill_is_reported() {
     let fixture = node_with_cgroups().await;
     let mut unit = exec(&["dd", "if=/dev/zero", "of=/dev/null", "bs=200M", "count=1"]);
     unit.memory = Bytes::new(32 << 20);
@@ -39,7 +39,7 @@ async fn a_replica_that_takes_too_much_memory_is_killed_and_told_so() {
     assert_eq!(killed.message.as_deref(), Some("OOM-killed: out of memory (limit 32MiB)"));
 }
 
-async fn one_killed_process_among_several_is_told() {
+async fn an_oom_kill_of_a_child_process_is_reported() {
     let fixture = node_with_cgroups().await;
     let mut unit = exec(&["sh", "-c", "tail /dev/zero; exec sleep 1000"]);
     unit.memory = Bytes::new(32 << 20);
@@ -56,7 +56,7 @@ async fn one_killed_process_among_several_is_told() {
     assert!(who == "a process" || who.starts_with("process tail ("), "{message}");
 }
 
-async fn groups_come_and_go() {
+async fn cgroups_are_created_and_removed() {
     let fixture = node_with_cgroups().await;
     let mut unit = exec(&["sleep", "1000"]);
     unit.cpu = Cpu::from_millis(500);
@@ -94,7 +94,7 @@ async fn a_health_check_has_the_limits_of_its_replica() {
 }
 
 /// Only its cgroup shows that such a process belongs to the replica.
-async fn a_pulled_plug_kills_what_has_left_its_session() {
+async fn kill_all_kills_processes_that_left_their_session() {
     let mut fixture = node_with_cgroups().await;
     let child = fixture.path("child");
     let unit = sh(&format!("trap '' TERM; setsid sleep 1000 & echo $$! > {}; wait", child.display()));

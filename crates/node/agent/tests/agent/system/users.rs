@@ -13,11 +13,11 @@ use crate::runner::tests;
 
 tests![
     a_service_can_use_all_that_it_is_given,
-    a_service_can_do_nothing_to_others,
+    services_are_isolated_from_each_other,
     the_variables_of_a_service_reach_no_process_of_root,
     volumes_of_root_pass_to_the_services_own_user,
-    a_user_is_had_where_it_is_allowed,
-    root_may_go_on_as_another_user,
+    a_service_runs_as_a_named_user_only_if_allowed,
+    a_root_service_may_drop_privileges,
 ];
 
 /// Returns a node whose services have their own users, unless they name one of `allowed`.
@@ -93,7 +93,7 @@ async fn a_service_can_use_all_that_it_is_given() {
     has_log(&fixture, "web/0", "to-stderr\nto-stdout\n").await;
 }
 
-async fn a_service_can_do_nothing_to_others() {
+async fn services_are_isolated_from_each_other() {
     let mut fixture = fixture(&[]).await;
     fixture.want(1, &[("bank/0", &with_volume("echo end > \"$VOLUME_DATA/result\""))]);
     let bank = fixture.healthy("bank/0").await;
@@ -179,7 +179,7 @@ async fn volumes_of_root_pass_to_the_services_own_user() {
     until("the copy", || fs::read_to_string(&copy).is_ok_and(|text| text == "kept\n")).await;
 }
 
-async fn a_user_is_had_where_it_is_allowed() {
+async fn a_service_runs_as_a_named_user_only_if_allowed() {
     let mut fixture = fixture(&["nobody"]).await;
     let beat = fixture.cluster.heartbeat(|_| true).await;
     let allows = |user: &str| beat.drivers.iter().any(|driver| driver.as_str() == user);
@@ -199,7 +199,7 @@ async fn a_user_is_had_where_it_is_allowed() {
     assert_eq!(result(&fixture, "b/0").await, "root\nend\n");
 }
 
-async fn root_may_go_on_as_another_user() {
+async fn a_root_service_may_drop_privileges() {
     let fixture = fixture(&["root"]).await;
     let script = r#"
         chown -R 65534 "$VOLUME_DATA"

@@ -16,8 +16,8 @@ tests![
     a_program_is_the_unit_of_its_closure,
     a_program_runs_as_the_services_user,
     units_outlive_their_agent,
-    what_systemd_does_not_tell_of_goes_on,
-    drift_is_healed_and_told,
+    replicas_keep_running_while_systemd_is_unreachable,
+    drift_is_corrected_and_reported,
     a_lost_stop_request_is_repeated,
     a_missing_manager_is_reported,
 ];
@@ -132,7 +132,7 @@ async fn units_outlive_their_agent() {
     assert!(!runs(report.pid.unwrap()));
 }
 
-async fn what_systemd_does_not_tell_of_goes_on() {
+async fn replicas_keep_running_while_systemd_is_unreachable() {
     let (mut fixture, systemd) = node().await;
     let unit = program(&fixture, "s", "exec sleep 1000", &["web"]);
     fixture.want(1, &[("web/0", &unit)]);
@@ -159,7 +159,7 @@ async fn what_systemd_does_not_tell_of_goes_on() {
     assert_eq!(report.message.as_deref(), Some("restarted after: killed by SIGKILL"));
 }
 
-async fn drift_is_healed_and_told() {
+async fn drift_is_corrected_and_reported() {
     let (fixture, systemd) = node().await;
     let unit = program(&fixture, "s", "exec sleep 1000", &["web"]);
     fixture.want(1, &[("web/0", &unit)]);
