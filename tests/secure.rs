@@ -93,7 +93,7 @@ fn machines_join_and_people_may_do_what_their_role_says() {
     let denied = cluster.run_as(&front, &["apply", &file, "--yes", "-D", "web=ahoy", "-D", "db=ahoy"]);
     refused(&denied, "service back/db");
     let denied = cluster.run_as(&front, &["apply", &file, "--yes", "-D", "web=ahoy", "-D", "priority=1000"]);
-    refused(&denied, "priority 1000 is above the highest of \"front\", which is 0");
+    refused(&denied, "priority 1000 exceeds the max_priority of namespace \"front\", which is 0");
     assert_eq!(cluster.run_as(&viewer, &["status"]).code, Some(0));
     refused(&cluster.run_as(&deployer, &["node", "drain", "n1"]), "restricted to the role admin");
     refused(&cluster.run_as(&front, &["auth", "token", "list"]), "restricted to the role admin");

@@ -33,7 +33,7 @@ fn an_addon_refuses_commands_that_are_not_for_its_platform() {
         ("nomad apply", "icefield apply --on nomad"),
         ("kubernetes status --on nomad", "not a command of icefield-kubernetes"),
         ("explain web --on nomad", "is not supported with --on nomad"),
-        ("compile --target kubernetes --out out --kubernetes-version 1.2", "not a release of Kubernetes"),
+        ("compile --target kubernetes --out out --kubernetes-version 1.2", "invalid Kubernetes version"),
     ] {
         let outcome = environment.run(command.split(' '));
         assert_eq!(outcome.code, Some(1), "{command}");

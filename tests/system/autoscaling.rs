@@ -132,13 +132,13 @@ fn mistakes_in_auto_are_refused_by_check() {
     for (arguments, expected) in [
         ("auto(min = 5, max = 2)", "must be from min (5)"),
         (r#"auto(max = 2, target = {"cpu": 70})"#, "write 0.7 for 70 %"),
-        (r#"auto(max = 2, target = {"cpu": -1})"#, "is not a target"),
-        (r#"auto(max = 2, target = {"requests": 70})"#, "declare where it serves them"),
-        (r#"auto(max = 2, target = {"slo": "fast"})"#, "has no objective \"fast\""),
+        (r#"auto(max = 2, target = {"cpu": -1})"#, "invalid target"),
+        (r#"auto(max = 2, target = {"requests": 70})"#, "add metrics = http"),
+        (r#"auto(max = 2, target = {"slo": "fast"})"#, "has no SLO \"fast\""),
         ("auto(max = 2, target = {})", "the target is empty"),
         (r#"auto(max = 2, day = "7d")"#, "from 10s to 24h"),
-        (r#"auto(max = 2), volumes = {"data": volume()}"#, "cannot come and go"),
-        ("auto(max = 2), daemon = True", "has no number of replicas"),
+        (r#"auto(max = 2), volumes = {"data": volume()}"#, "cannot be autoscaled"),
+        ("auto(max = 2), daemon = True", "cannot set replicas"),
     ] {
         let text = format!(
             "cluster(\"c\")\nnode(\"n\", cpu = 1, memory = \"1GiB\")\nservice(\"a\", run = exec([\"x\"]), replicas = {arguments})"

@@ -203,7 +203,7 @@ fn a_team_sends_only_its_own_output_away() {
         outcome.stderr + &outcome.stdout
     };
     let other = refused(r#"log_sink("x", loki("http://a"), services = ["bank/web"], namespace = "shop")"#);
-    assert!(other.contains("bank/web is not of the namespace shop, to which the log sink belongs"), "{other}");
+    assert!(other.contains("bank/web is outside the log sink's namespace shop"), "{other}");
     let command = refused(r#"log_sink("x", command(["cat"]), namespace = "shop")"#);
-    assert!(command.contains("a command runs on the nodes, outside the limits of a namespace"), "{command}");
+    assert!(command.contains("a namespaced log sink cannot be a command"), "{command}");
 }

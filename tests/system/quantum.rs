@@ -50,13 +50,13 @@ fn a_circuit_gives_a_histogram_and_what_does_not_fit_is_refused() {
     refused(chain(12, 1, "--cpu 3"), &["cpu rules out 4 nodes"]);
     let run = environment.ok(words("quantum run EXAMPLES/grover.qasm --detach"));
     wait_for("its end", || environment.json(words("quantum list --json"))["runs"][0]["stage"] == "done");
-    refused(chain(60, 1, ""), &["other runs keep their room"]);
+    refused(chain(60, 1, ""), &["other runs hold their resources"]);
     environment.ok(["quantum", "stop", run.trim()]);
     // This task is too large for a secret, so it travels in the package.
     environment.write("long.qasm", &format!("qubit q;\n{}", "x q;\n".repeat(10_001)));
     assert_eq!(environment.json(words("quantum run long.qasm --shots 5 --json"))["results"]["counts"], json!({"1": 5}));
     environment.write("endless.qasm", "qubit q; bit c;\nwhile (!c) { z q; }");
-    refused(words("quantum run endless.qasm"), &["the loop at endless.qasm:2 has not ended"]);
+    refused(words("quantum run endless.qasm"), &["the loop at endless.qasm:2 did not terminate"]);
     environment.write("outside.qasm", "include \"/etc/passwd\";");
     refused(
         words("quantum check outside.qasm"),

@@ -192,12 +192,12 @@ fn mistakes_in_sizes_are_refused_by_check() {
     for (call, arguments, expected) in [
         ("service", "cpu = auto(min = 2, max = 1)", "must be at least min (2)"),
         ("service", r#"memory = auto(start = "2GiB", max = "1GiB")"#, "start is 2GiB"),
-        ("service", "memory = auto(max = 512)", "no program can run in that"),
-        ("service", "cpu = auto(min = 0)", "min is 0"),
+        ("service", "memory = auto(max = 512)", "too little to run a process"),
+        ("service", "cpu = auto(min = 0)", "min must be greater than 0"),
         ("service", r#"cpu = auto(max = "1GiB")"#, "max of auto()"),
-        ("service", r#"cpu = auto(scale_down_delay = "1s")"#, "are for replicas"),
+        ("service", r#"cpu = auto(scale_down_delay = "1s")"#, "only apply to replicas"),
         ("service", "cpu = auto(), replicas = auto(max = 3)", "which auto() changes as well"),
-        ("service", "replicas = auto()", "needs the most replicas"),
+        ("service", "replicas = auto()", "requires max for replicas"),
         ("job", "memory = auto()", "a job has a fixed size"),
     ] {
         let text = format!(

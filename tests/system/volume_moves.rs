@@ -108,7 +108,7 @@ fn data_follows_the_service_that_names_it() {
     shop.cluster.environment.write("taken.star", &taken);
     let refused = shop.cluster.environment.run(["check", "taken.star"]);
     assert!(
-        refused.code != Some(0) && refused.stderr.contains("two services claim the data \"orders\""),
+        refused.code != Some(0) && refused.stderr.contains("two services claim the named volume \"orders\""),
         "{refused:#?}"
     );
 }

@@ -53,20 +53,20 @@ fn everything_has_these_objects_and_differences() {
 #[test]
 fn what_would_not_run_or_be_open_to_all_is_refused() {
     for (starlark, reason) in [
-        (r#"service("a", run = exec(["sleep", "9"]))"#, "does not see the programs of its node"),
-        (r#"service("a", run = container("a", user = "postgres"))"#, "only numbers"),
+        (r#"service("a", run = exec(["sleep", "9"]))"#, "cannot run executables installed on the node"),
+        (r#"service("a", run = container("a", user = "postgres"))"#, "requires numeric"),
         (
             r#"service("a", run = container("a"), files = [file("/a", content = template("{{ index }}"))])"#,
-            "differs from replica to replica",
+            "differs per replica",
         ),
         (
             r#"service("a", run = container("a"), files = [file("/a", content = template("{{ secrets.b }}"))])"#,
-            "has a secret",
+            "uses a secret",
         ),
         (r#"service("1a", run = container("a"))"#, "begin with a letter"),
         (
             r#"[service(name, run = container("a"), update = canary()) for name in ["a", "a-next"]]"#,
-            "two objects would be Deployment c/a-next",
+            "two objects would be named Deployment c/a-next",
         ),
         (
             r#"gateway("g", routes = [route("/*", to = redirect("https://a.example"), allow = ["10.0.0.0/8"])])"#,

@@ -19,7 +19,7 @@ fn the_shop_runs_is_updated_and_goes_back() {
     assert_has(&lab.expect(1, &apply), &["shop/store-password", "set ICEFIELD_SECRET_STORE_PASSWORD"]);
     lab.environment.set("ICEFIELD_SECRET_STORE_PASSWORD", "hunter2");
     let first = lab.expect(0, &apply);
-    assert_has(&first, &["NOT ENCRYPTED", "Gateway is LEFT OUT", "api: waits for", "rollout complete"]);
+    assert_has(&first, &["NOT ENCRYPTED", "Gateway is SKIPPED", "api: waiting for", "rollout complete"]);
     assert!(!first.contains("hunter2"));
     let created =
         |service| lab.pods(service).iter().map(|pod| text(&pod["metadata"]["creationTimestamp"]).to_owned()).min();
@@ -63,7 +63,7 @@ fn the_shop_runs_is_updated_and_goes_back() {
         &imported,
         &["service(\"api\",", "replicas = 3", "secret(\"store-password\")", "require = {\"tier\": \"back\"}"],
     );
-    assert_has(&imported, &["would delete all that is left out"]);
+    assert_has(&imported, &["would delete everything that the import skipped"]);
 }
 
 const SMALL: &str = r#"
@@ -105,7 +105,7 @@ fn only_our_own_objects_are_changed_and_pruned() {
     api.ok("POST", deployments, &json!({ "metadata": { "name": "web" }, "spec": spec }));
     assert_has(
         &lab.expect(1, "apply --yes --take-over"),
-        &["by other labels", "kubectl -n small delete deployment web"],
+        &["its selector differs", "kubectl -n small delete deployment web"],
     );
     api.ok("DELETE", &format!("{deployments}/web"), &Value::Null);
     lab.expect(0, "apply --yes --take-over");
@@ -113,7 +113,7 @@ fn only_our_own_objects_are_changed_and_pruned() {
     // The autoscaler's number stays, and a field that somebody has changed is put back.
     let web = "/apis/apps/v1/namespaces/small/deployments/web";
     api.ok("PATCH", web, &json!({ "spec": { "replicas": 4, "minReadySeconds": 0 } }));
-    assert_has(&lab.expect(2, "plan"), &["Deployment: minReadySeconds", "0 to make, 1 to change"]);
+    assert_has(&lab.expect(2, "plan"), &["Deployment: minReadySeconds", "0 to create, 1 to change"]);
     lab.environment.set("ICEFIELD_SECRET_KEY", "second");
     let before = lab.pods("web");
     assert_has(&lab.expect(0, "apply --yes"), &["Secret: annotations.icefield.dev/secret-version, data"]);

@@ -17,7 +17,7 @@ fn custom_resources_pass_their_own_schemas() {
     for secret in ["KEY", "REGISTRY", "SITE"] {
         lab.environment.set(&format!("ICEFIELD_SECRET_{secret}"), "{}");
     }
-    assert_has(&lab.expect(1, "plan --istio sidecar"), &["is Istio installed"]);
+    assert_has(&lab.expect(1, "plan --istio sidecar"), &["are Istio and the Gateway API installed"]);
     let kubectl = || {
         let mut command = Command::new("kubectl");
         command.env("KUBECONFIG", lab.plane.kubeconfig());
@@ -29,11 +29,11 @@ fn custom_resources_pass_their_own_schemas() {
     for mode in ["sidecar", "ambient"] {
         for variant in ["-Dmtls=strict", "-Dmtls=permissive -Dtls=acme", "-Dreport=True -Dtls=self-signed"] {
             let applied = lab.expect(0, &format!("apply --yes --no-wait --istio {mode} {variant}"));
-            assert!(!applied.contains("Route is LEFT OUT"), "{applied}");
+            assert!(!applied.contains("Route is SKIPPED"), "{applied}");
         }
     }
     lab.expect(0, "apply --yes --no-wait --istio off --gateway-class other");
     assert!(lab.api.list("/apis/security.istio.io/v1/authorizationpolicies").is_empty());
     let joining = lab.expect(1, "plan --istio ambient");
-    assert_has(&joining, &["runs without Istio's proxy", "permissive"]);
+    assert_has(&joining, &["runs without an Istio sidecar", "permissive"]);
 }

@@ -2,7 +2,7 @@
 
 mod answers;
 mod applying;
-mod bridge;
+mod scheduler;
 mod conformance;
 mod istio;
 mod lifecycle;

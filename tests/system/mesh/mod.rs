@@ -216,17 +216,17 @@ allow("teller", to = "bank/vault", paths = ["/open"])"#
 fn mistakes_in_the_mesh_are_refused_by_check() {
     let environment = TestEnvironment::new();
     for (more, expected) in [
-        (r#"allow("web", to = "api")"#, "api is in no mesh"),
+        (r#"allow("web", to = "api")"#, "api is not in the mesh"),
         (r#"mesh(); allow("wbe", to = "api")"#, "did you mean \"web\"?"),
         (r#"mesh(); allow("web", to = "aip")"#, "did you mean \"api\"?"),
         (r#"mesh(); allow("web", to = "api", port = "admin")"#, "api has no port \"admin\""),
         (r#"mesh(); allow("web", to = "api", methods = ["get"])"#, "is not a method"),
         (r#"mesh(); allow("web", to = "api", paths = [])"#, "the list is empty"),
-        (r#"mesh(); allow("web", to = "api", paths = ["/v1*"])"#, "is not a path of a rule"),
+        (r#"mesh(); allow("web", to = "api", paths = ["/v1*"])"#, "invalid rule path"),
         (r#"mesh(); allow("other", to = "web", methods = ["GET"])"#, "only for ports that speak HTTP"),
         (r#"mesh(); allow("db", to = "api")"#, "db does not use api"),
-        (r#"mesh(); mesh()"#, "was called already"),
-        (r#"mesh(exclude = ["nobody"])"#, "there is no service nobody"),
+        (r#"mesh(); mesh()"#, "was already called"),
+        (r#"mesh(exclude = ["nobody"])"#, "unknown service nobody"),
         (r#"mesh(); service("dns", run = exec(["x"]), ports = {"dns": "53/udp"})"#, "mesh(exclude = [\"dns\"])"),
         (
             r#"mesh(); allow("web", to = "api"); gateway("g", routes = [route("/*", to = "api")])"#,

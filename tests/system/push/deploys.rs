@@ -21,7 +21,7 @@ fn branches_are_environments_and_a_failed_one_does_not_move() {
     let said = anna.push("shop", "main");
     assert_has(
         &said,
-        &["found icefield.star", "left out", "place on node-", "✓ shop/web/0 is healthy", "✓ shop is deployed"],
+        &["found icefield.star", "ignored because", "place on node-", "✓ shop/web/0 is healthy", "✓ shop is deployed"],
     );
     anna.push("shop", "-o set=mark=-one main:feature/X");
     assert_eq!([log("shop/web"), log("shop-feature-x/web")], ["production\n", "feature-x-one\n"]);
@@ -91,7 +91,7 @@ fn a_repository_without_a_declaration_gets_one_that_can_be_committed() {
     anna.commit(&[("package.json", r#"{"scripts": {"start": "node ."}, "dependencies": {"express": "5"}}"#)]);
     assert_has(&anna.push("node", "-o dry-run main"), &["npm install && npm start", "+ service node/web"]);
     let further = anna.push("static/blog", "-o dry-run -o set=colour=red main");
-    assert_has(&further, &["+ service static/blog", "-D colour=red is read by no file"]);
+    assert_has(&further, &["+ service static/blog", "-D colour=red is not used by any file"]);
     for (app, command) in [
         ("api=FastAPI()", "requirements.txt uvicorn && python3 -m uvicorn"),
         ("site: Flask = flask.Flask (__name__)", "$$PORT app:site"),

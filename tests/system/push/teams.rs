@@ -83,7 +83,7 @@ fn no_team_reaches_another() {
     }
     assert!(!anna.ssh(&[], "status").stdout.contains("shop-eu"));
     anna.commit(&[("icefield.star", &declaring("a").replace("cpu =", "namespace = \"shop-eu\", cpu ="))]);
-    anna.refused("shop", "main", "declares only what is in shop");
+    anna.refused("shop", "main", "is restricted to namespace shop");
     vera.commit(&[("icefield.star", "")]);
     vera.refused("shop", "main", "has the role viewer");
     assert_has(&vera.ssh(&[], "status").stdout, &["shop-eu/web"]);

@@ -194,7 +194,7 @@ async fn follow_rollouts(
 ) -> Result<u8, CommandError> {
     let look = async || match rollouts::advance(api, scope).await {
         Ok(all) => Ok(progress::view(api, all, revisions, is_undo).await),
-        Err(ApiError::Rejected { status: status @ ..500, message }) if status != 429 => Err(CommandError::new(message)),
+        Err(ApiError::Refused { status: status @ ..500, message }) if status != 429 => Err(CommandError::new(message)),
         Err(error) => Ok(ProgressView { progress: Progress::Waiting(vec![error.to_string()]), table: String::new() }),
     };
     let result = match limit {

@@ -109,7 +109,7 @@ impl Bridge {
 
     /// Writes the holder of the Lease, if this instance may. Returns true if it did.
     async fn hold_lease(&self, holder: Option<&str>) -> Result<bool, ApiError> {
-        let missing = || ApiError::Rejected { status: 404, message: format!("{} is missing", lease()) };
+        let missing = || ApiError::Refused { status: 404, message: format!("{} is missing", lease()) };
         let lease = self.api.get(&lease()).await?.ok_or_else(missing)?;
         if !self.election.observe(&lease) {
             return Ok(false);

@@ -35,7 +35,7 @@ pub(super) async fn tls(api: &Kubernetes) -> Result<Arc<ServerConfig>, ApiError>
         ServerConfig::builder().with_no_client_auth().with_single_cert(vec![chain], key).ok()
     });
     let message = "webhook certificate not found; run `icefield kubernetes scheduler install` first".into();
-    config.map(Arc::new).ok_or(ApiError::Rejected { status: 404, message })
+    config.map(Arc::new).ok_or(ApiError::Refused { status: 404, message })
 }
 
 struct Routes(Router);

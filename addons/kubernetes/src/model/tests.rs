@@ -48,7 +48,7 @@ fn running_pods_use_capacity_and_are_never_moved() {
     ];
     assert_eq!(
         decide(two_nodes(), pods),
-        ["web-1: ip-1.ec2.internal", "web-2: left to Kubernetes, because no node fits: cpu"]
+        ["web-1: ip-1.ec2.internal", "web-2: delegated to kube-scheduler because no node fits: cpu"]
     );
 }
 
@@ -97,7 +97,7 @@ fn what_the_engine_cannot_judge_is_left_to_kubernetes() {
     let volumes = json!({ "volumes": [{ "name": "v", "persistentVolumeClaim": { "claimName": "v" } }] });
     let decisions = decide(two_nodes(), vec![pod("db-1", "1", volumes), pod("huge-1", "9e30", json!({}))]);
     let [db, huge] = &decisions[..] else { panic!("{decisions:?}") };
-    assert!(db.ends_with("its volumes decide where it can run") && huge.contains("no node fits"), "{decisions:?}");
+    assert!(db.ends_with("its volumes constrain where it can run") && huge.contains("no node fits"), "{decisions:?}");
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn a_max_skew_that_counts_unrelated_pods_is_delegated() {
         decide(two_nodes(), pods).remove(0)
     };
     assert_eq!(spread(&["web"]), "web-1: ip-1.ec2.internal");
-    assert!(spread(&["web", "old"]).ends_with("its spread counts other pods than its peers"));
+    assert!(spread(&["web", "old"]).ends_with("its topology spread counts pods of other workloads"));
 }
 
 #[test]

@@ -182,6 +182,6 @@ fn a_run_ends_at_its_time_limit() {
     let settings = Settings { timeout: Duration::from_millis(50), ..Settings::default() };
     let run = Run::start(&Task::new(program(&circuit(300, "")), settings).unwrap(), &["a"]);
     let reason = run.wait_for(|state| if let RunState::Failed(reason) = state { Some(reason) } else { None });
-    assert_eq!(reason, "the simulation has not ended within 0.05 s");
+    assert_eq!(reason, "the simulation timed out after 0.05 s");
     assert_eq!(Stage::of(&run.directory_of(0)), Stage::Failed);
 }

@@ -54,7 +54,7 @@ fn a_subroutine_takes_registers_and_returns_bits() {
         result = measure data;";
     assert_eq!(certain(code), "000 10");
     let wrong = code.replace("parities(data, helper)", "parities(data, data)");
-    assert_eq!(refusal(&wrong), "main.qasm:9: an argument has another number of qubits than the subroutine declares");
+    assert_eq!(refusal(&wrong), "main.qasm:9: an argument has a different number of qubits than the subroutine declares");
 }
 
 #[test]
@@ -145,7 +145,7 @@ fn includes_stay_in_the_directory() {
         let error = read(&format!("include \"{outside}\";"), &[("../secret.inc", "qubit q;")]).unwrap_err();
         assert!(error.ends_with("is not a file in the circuit's directory"), "{error}");
     }
-    assert!(read("include \"main.qasm\";", &[]).unwrap_err().contains("go in a circle"));
+    assert!(read("include \"main.qasm\";", &[]).unwrap_err().contains("are cyclic"));
 
     let directory = tempfile::tempdir().unwrap();
     std::os::unix::fs::symlink("/etc/passwd", directory.path().join("link.inc")).unwrap();
@@ -166,7 +166,7 @@ fn errors_report_their_line() {
         ("h q;\nfor int i in [0:2] {\n x q[i];\n}\nh q;", "4: invalid qubit index 2 (register size: 2)"),
         (
             "extern f(int) -> int;\nint a = f(1);",
-            "3: `f` is extern, and a simulation has nothing outside of it to call",
+            "3: `f` is extern and cannot be called in a simulation",
         ),
         ("def f(qubit a) { f(a); }\nf(q[0]);", "2: the calls are nested too deeply"),
         ("def f(qubit a) { x a; }\nctrl @ f(q[0]);", "3: `f` is a subroutine, not a gate"),
@@ -191,14 +191,14 @@ fn a_lenient_reading_leaves_faulty_lines_out_and_says_so() {
     assert_eq!(refusal(source), "main.qasm:3: a gate on reg[1] and itself is not unitary");
     let program = read_with(source, &[], QasmFile { lenient: true, ..QasmFile::default() }).unwrap();
     assert_eq!((program.operations, program.warnings.len()), (1, 2));
-    assert_eq!(program.warnings[1].message, "`q` is not declared, so this line and any like it are left out");
+    assert_eq!(program.warnings[1].message, "`q` is not declared, so this line and any like it are skipped");
 }
 
 #[test]
 fn an_endless_loop_is_named() {
     let task = Task::new(program("qubit q; bit c;\n\nwhile (!c) {\n z q; }"), Settings::default()).unwrap();
     let error = simulate(&task).unwrap_err().to_string();
-    assert!(error.contains("main.qasm:3 has not ended after 100000 steps of one shot"), "{error}");
+    assert!(error.contains("main.qasm:3 did not terminate within 100000 steps of one shot"), "{error}");
 }
 
 #[test]

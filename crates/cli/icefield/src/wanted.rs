@@ -127,7 +127,7 @@ pub async fn applied_spec(client: &Client) -> Result<Spec, CommandError> {
 pub(crate) fn team_context(name: &StackName, applied_spec: Spec) -> Result<TeamContext, CommandError> {
     let namespace =
         name.namespace().map_err(|error| CommandError::caused_by(format!("cannot derive a namespace for stack {name}"), &error))?;
-    Ok(TeamContext { stack: name.clone(), namespace, in_force: applied_spec })
+    Ok(TeamContext { stack: name.clone(), namespace, applied: applied_spec })
 }
 
 /// Fetches the spec that was applied at `version`. `stack` gets the commit and the variables that it had.

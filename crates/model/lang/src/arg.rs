@@ -102,7 +102,7 @@ impl<'c, 'v> Arg<'c, 'v> {
         if let Some(text) = self.value.unpack_str() {
             return Some(text.to_owned());
         }
-        self.mismatch("text", self.with_quotes())
+        self.mismatch("a string", self.with_quotes())
     }
 
     /// Returns the advice to put a plain value in quotes.
@@ -281,7 +281,7 @@ impl<'c, 'v> Arg<'c, 'v> {
                     }
                     _ => format!("put it in quotes: \"{key}\""),
                 };
-                return self.within(step, key).mismatch("text", Some(help));
+                return self.within(step, key).mismatch("a string", Some(help));
             };
             let entry = read(text, &self.within(Step::Value(text.to_owned()), value))?;
             Some((text.to_owned(), entry))
@@ -383,7 +383,7 @@ fn describe(value: Value<'_>) -> String {
     }
     match value.get_type() {
         "NoneType" => "None".into(),
-        "string" => "text".into(),
+        "string" => "a string".into(),
         "int" => "an integer".into(),
         "float" if number(value).is_some_and(|number| !number.is_finite()) => format!("{value}, which is not a number"),
         "float" => "a float".into(),

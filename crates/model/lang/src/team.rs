@@ -10,18 +10,18 @@ pub struct TeamContext {
     /// The namespace of everything in the file.
     pub namespace: Name,
     /// The applied spec. The file's references and rules are checked against it.
-    pub in_force: Spec,
+    pub applied: Spec,
 }
 
 impl TeamContext {
     /// Returns the applied spec with the services, jobs and log sinks of `file` in the place of the stack.
     pub(crate) fn whole(&self, file: &Spec) -> Spec {
-        self.in_force.clone().with_part(Some(&self.stack), file.clone().into_workloads())
+        self.applied.clone().with_part(Some(&self.stack), file.clone().into_workloads())
     }
 
     /// Returns the services, jobs and log sinks of `file` with the fleet's machines, which they must be built for.
     pub(crate) fn own(&self, file: Spec) -> Spec {
-        let Spec { cluster, nodes, pools, .. } = &self.in_force;
+        let Spec { cluster, nodes, pools, .. } = &self.applied;
         Spec { cluster: cluster.clone(), nodes: nodes.clone(), pools: pools.clone(), ..file.into_workloads() }
     }
 }

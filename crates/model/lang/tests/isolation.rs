@@ -123,13 +123,13 @@ fn a_good_file_gives_the_same_as_in_process() {
 fn a_loop_inside_the_interpreter() {
     let directory = directory_with("x = [max(range(2147483647)) for i in range(1000)]\n");
     let limits = Limits { time: Duration::from_secs(2), ..Limits::default() };
-    says(&evaluate_isolated(worker(), &request(directory.path(), limits)), "takes longer than 2 s");
+    says(&evaluate_isolated(worker(), &request(directory.path(), limits)), "timed out after 2 s");
 }
 
 fn files_that_load_each_other() {
     let directory = directory_with("load(\"b.star\", \"b\")\n");
     fs::write(directory.path().join("b.star"), "load(\"icefield.star\", \"a\")\nb = 1\n").unwrap();
-    says(&in_directory(directory.path()), "in a circle: icefield.star → b.star → icefield.star");
+    says(&in_directory(directory.path()), "load cycle: icefield.star → b.star → icefield.star");
 }
 
 fn a_hundred_megabytes() {
@@ -146,16 +146,16 @@ fn a_directory() {
 }
 
 fn junk() {
-    says(&in_directory(directory_with([b'a', b'\n', 0xff, 0xfe]).path()), "it is not UTF-8 text (byte 2)");
-    says(&in_directory(directory_with("x = 1\0").path()), "it is not UTF-8 text (byte 5)");
+    says(&in_directory(directory_with([b'a', b'\n', 0xff, 0xfe]).path()), "not UTF-8 (invalid byte at offset 2)");
+    says(&in_directory(directory_with("x = 1\0").path()), "not UTF-8 (invalid byte at offset 5)");
 }
 
 fn nothing_there() {
     let directory = TempDir::new().unwrap();
     let evaluation = in_directory(directory.path());
-    says(&evaluation, "cannot read \"icefield.star\": there is no such file");
+    says(&evaluation, "cannot read \"icefield.star\": no such file");
     assert_eq!(evaluation.files, ["icefield.star"]);
-    says(&in_directory(&directory.path().join("gone")), "there is no such file");
+    says(&in_directory(&directory.path().join("gone")), "no such file");
 }
 
 fn a_pipe() {
@@ -173,7 +173,7 @@ fn links() {
     symlink("real.star", directory.path().join("in.star")).unwrap();
     symlink(outside.path().join("secret.star"), directory.path().join("out.star")).unwrap();
     let evaluation = in_directory(directory.path());
-    says(&evaluation, "cannot read \"out.star\": a symbolic link leads out of the directory");
+    says(&evaluation, "cannot read \"out.star\": a symlink points outside the project directory");
     assert_eq!(evaluation.diagnostics.len(), 1, "{}", rendered(&evaluation));
 }
 
@@ -185,8 +185,8 @@ fn no_worker() {
         rendered(&evaluate_isolated(command, &request(directory.path(), Limits { time, ..Limits::default() })))
     };
     let long = Limits::default().time;
-    assert!(with("/nonexistent/worker", "", long).contains("cannot start the evaluation's process"));
+    assert!(with("/nonexistent/worker", "", long).contains("cannot start the evaluation worker"));
     assert!(with("true", "", long).contains("without an answer"));
     assert!(with("echo", "{}", long).contains("without an answer"));
-    assert!(with("sleep", "3600", Duration::from_millis(200)).contains("takes longer than 0.2 s"));
+    assert!(with("sleep", "3600", Duration::from_millis(200)).contains("timed out after 0.2 s"));
 }

@@ -87,13 +87,13 @@ fn references_are_found_statically_even_in_dead_branches() {
 
 #[test]
 fn errors_report_their_line() {
-    let mistake = |template: &str| references(template).unwrap_err();
-    assert_eq!(mistake("a\n{{ seckrets.key }}").to_string(), "line 2: there is no \"seckrets\" in templates");
-    assert_eq!(mistake("{{ seckrets.key }}").help.unwrap(), "did you mean \"secrets\"?");
-    assert!(mistake("{{ endpoints.api }}").to_string().contains("written like endpoints.api.http"));
-    assert!(mistake("{{ secrets[\"key\"] }}").to_string().contains("written like secrets.db_password"));
-    assert!(mistake("{% for x in %}").to_string().starts_with("line 1: "));
-    assert!(mistake("{{ secrets.a.b }}").to_string().contains("does not say which"));
+    let error = |template: &str| references(template).unwrap_err();
+    assert_eq!(error("a\n{{ seckrets.key }}").to_string(), "line 2: unknown template variable \"seckrets\"");
+    assert_eq!(error("{{ seckrets.key }}").help.unwrap(), "did you mean \"secrets\"?");
+    assert!(error("{{ endpoints.api }}").to_string().contains("write it like endpoints.api.http"));
+    assert!(error("{{ secrets[\"key\"] }}").to_string().contains("write it like secrets.db_password"));
+    assert!(error("{% for x in %}").to_string().starts_with("line 1: "));
+    assert!(error("{{ secrets.a.b }}").to_string().contains("is incomplete"));
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn what_would_overflow_the_stack_is_refused_unread() {
     let long = 100_000;
     for link in ["+1", ".a", "|e", " and a", "[0]", "()", " is odd", " if 1 else a"] {
         let error = references(&format!("\n{{{{ a{} }}}}", link.repeat(long))).unwrap_err();
-        assert!(error.to_string().starts_with("line 2: more than 2000 words"), "{error}");
+        assert!(error.to_string().starts_with("line 2: more than 2000 tokens"), "{error}");
     }
     let branches = format!("{{% if a %}}{}{{% endif %}}", "{% elif a %}".repeat(long));
     assert!(check_nesting(&branches).unwrap_err().message.contains("200 elif"));
@@ -119,7 +119,7 @@ fn what_would_overflow_the_stack_is_refused_unread() {
     check_nesting(&most).unwrap();
     let read = move || references(&most).map_err(|error| error.message);
     let thread = std::thread::Builder::new().stack_size(2 << 20).spawn(read).unwrap();
-    assert!(thread.join().unwrap().unwrap_err().contains("there is no \"a\""));
+    assert!(thread.join().unwrap().unwrap_err().contains("unknown template variable \"a\""));
 }
 
 #[test]

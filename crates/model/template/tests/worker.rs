@@ -108,7 +108,7 @@ fn a_spec_is_checked_with_its_templates() {
     let peers = "{{ endpoints.web.http[0] }}";
     let mut bad = spec(&[peers, "{{ secrets.key | int }}", "{{ nothing }}", DOUBLING, "{{ service | int }}"]);
     let problems = worker().check(&mut bad).lines();
-    assert!(problems[2].contains("there is no \"nothing\""), "{problems:#?}");
+    assert!(problems[2].contains("unknown template variable \"nothing\""), "{problems:#?}");
     assert!(problems[0].contains("when there are no endpoints"), "{problems:#?}");
     assert!(problems[1].starts_with("services.web.files.f1: "), "{problems:#?}");
     let doubling = "services.web.files.f3: the file \"f3\", the template needs more than 64 MiB of memory (does a text or \

@@ -162,7 +162,7 @@ fn pods_on_trial_that_never_end_hold_up_nothing_for_ever() {
     cluster.apply("second");
     cluster.settle(|cluster| assert_eq!(cluster.main.pods, ["first"; 3]));
     assert_eq!(cluster.record.phase, Phase::RolledBack);
-    assert!(cluster.record.reason.contains("the last trial"), "{}", cluster.record.reason);
+    assert!(cluster.record.reason.contains("the previous candidate pods"), "{}", cluster.record.reason);
     cluster.kind = Strategy::Rolling;
     cluster.apply("third");
     cluster.settle(|_| {});

@@ -56,7 +56,7 @@ fn bad_requests_are_told_what_is_wrong() {
         ("POST", "/v1/apply", apply(&large), ErrorCode::Unplaced, "web/80 to web/4999: cpu excludes 2 nodes"),
         ("POST", "/v1/nodes/n1", Some(b"\"explode\"".to_vec()), ErrorCode::Invalid, "explode"),
         ("POST", "/v1/nodes/n1", Some(b"\"drain\"".to_vec()), ErrorCode::NotFound, "node n1 not found"),
-        ("POST", "/v1/nodes/N_1", Some(b"\"drain\"".to_vec()), ErrorCode::Invalid, "is not a name"),
+        ("POST", "/v1/nodes/N_1", Some(b"\"drain\"".to_vec()), ErrorCode::Invalid, "invalid name"),
         ("POST", "/v1/nodes/n1/heartbeat", Some(b"[]".to_vec()), ErrorCode::Invalid, "must not be a JSON array"),
         ("POST", "/v1/ca", Some(b" []".to_vec()), ErrorCode::Invalid, "must not be a JSON array"),
         ("GET", "/v1/nodes/n1/config?after=x", None, ErrorCode::Invalid, "after"),

@@ -95,7 +95,7 @@ mod tests {
             assert_eq!(read(&serde_json::to_string(&validity).unwrap()), Ok(validity));
         }
         assert_eq!(read("60"), Ok(Validity::For(Millis::new(60_000))));
-        assert!(read("\"for ever\"").unwrap_err().contains("length of time"));
+        assert!(read("\"for ever\"").unwrap_err().contains("duration"));
         let now = Timestamp::from_millis(1_000);
         let ends = Timestamp::from_millis(7_776_001_000);
         assert_eq!((Validity::default().ends(now), Validity::Forever.ends(now)), (Some(ends), None));

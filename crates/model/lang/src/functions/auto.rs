@@ -128,7 +128,7 @@ pub(super) fn replicas(arg: &Arg<'_, '_>) -> Option<Autoscale> {
 
 /// Reads `auto()` as an amount of a resource. Returns the amount to begin with, its bounds, and the length of a day. Defaults give way to
 /// what is written.
-pub(super) fn amount<T>(arg: &Arg<'_, '_>, [min, usual, max]: [T; 3]) -> Option<(T, Bounds<T>, Millis)>
+pub(super) fn amount<T>(arg: &Arg<'_, '_>, [default_min, default_start, default_max]: [T; 3]) -> Option<(T, Bounds<T>, Millis)>
 where
     T: FromStr<Err: Display> + Ord + Copy,
 {
@@ -142,10 +142,10 @@ where
         Err(error) => arg.reject(format!("{name} of auto(): {error}"), None),
     };
     let written = [read("min", &auto.min)?, read("start", &auto.start)?, read("max", &auto.max)?];
-    let min = written[0].unwrap_or_else(|| written.into_iter().flatten().fold(min, T::min));
-    let max = written[2].unwrap_or_else(|| written.into_iter().flatten().fold(max, T::max));
+    let min = written[0].unwrap_or_else(|| written.into_iter().flatten().fold(default_min, T::min));
+    let max = written[2].unwrap_or_else(|| written.into_iter().flatten().fold(default_max, T::max));
     let bounds = Bounds { min, max, recommend: auto.recommend };
-    Some((written[1].unwrap_or_else(|| bounds.clamp(usual)), bounds, auto.day))
+    Some((written[1].unwrap_or_else(|| bounds.clamp(default_start)), bounds, auto.day))
 }
 
 fn target(arg: &Arg<'_, '_>) -> Option<LoadTarget> {

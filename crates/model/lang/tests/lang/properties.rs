@@ -83,5 +83,5 @@ fn small_limits_are_kept() {
     }
     let limits = Limits { declarations: 2, ..Limits::default() };
     let evaluation = evaluate("icefield.star", &Texts::split(text), &Default::default(), &limits);
-    assert!(rendered(&evaluation).contains("more than 2 things are declared"));
+    assert!(rendered(&evaluation).contains("more than 2 objects are declared"));
 }

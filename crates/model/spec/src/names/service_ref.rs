@@ -150,6 +150,6 @@ mod tests {
         assert_eq!(find("other/vault", None), Err(NotFound::Unknown));
         assert_eq!(find("web", None), Err(NotFound::Unknown));
         let several = find("api", None).unwrap_err();
-        assert_eq!(several.to_string(), "several namespaces have one: shop/api, bank/api");
+        assert_eq!(several.to_string(), "exists in several namespaces: shop/api, bank/api");
     }
 }

@@ -91,7 +91,7 @@ mod tests {
     fn priorities_end_at_that_of_the_namespace() {
         assert!(paths(&shop(0, 0), None).is_empty() && paths(&shop(10, 10), None).is_empty());
         assert_eq!(paths(&shop(-5, 0), None), ["services.web.priority", "jobs.report.priority"]);
-        insta::assert_snapshot!(shop(0, 1).excessive_priorities(None)[0], @r#"services.web.priority: priority 1 is above the highest of "shop", which is 0 (write priority = 0 or less; a deployer of all namespaces can allow more: namespace("shop", max_priority = 1))"#);
+        insta::assert_snapshot!(shop(0, 1).excessive_priorities(None)[0], @r#"services.web.priority: priority 1 exceeds the max_priority of namespace "shop", which is 0 (use priority = 0 or less, or have a cluster-wide deployer raise it: namespace("shop", max_priority = 1))"#);
         let mut free = shop(0, 1_000);
         free.services.get_mut("web").unwrap().namespace = None;
         assert_eq!(paths(&free, None), ["jobs.report.priority"], "what is of no namespace has no limit");

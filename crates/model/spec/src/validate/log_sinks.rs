@@ -197,14 +197,14 @@ mod tests {
         assert_eq!(of(json!({"services": ["web", "bank/web", "bank/*"]})), [""; 0]);
         assert_eq!(
             of(json!({"services": ["wep", "shop/*"]})),
-            ["there is no service \"wep\"", "there is no namespace \"shop\""]
+            ["service \"wep\" not found", "namespace \"shop\" not found"]
         );
         let labels =
             json!({"kind": "loki", "endpoint": {"url": "http://a"}, "labels": {"node": "x", "a-b": "x", "c": ""}});
         assert_eq!(
             of(json!({"to": labels})),
             [
-                "\"a-b\" is not the name of a label in Loki: letters, digits and '_'",
+                "invalid Loki label name \"a-b\": use letters, digits and '_'",
                 "the label c must have from 1 to 1000 bytes",
                 "Icefield sets the label node itself",
             ]

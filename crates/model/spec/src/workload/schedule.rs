@@ -169,7 +169,7 @@ impl Timetable {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidSchedule {
     /// The pattern is malformed, or matches no day at all.
-    #[error("invalid cron schedule {pattern:?}: {reason}")]
+    #[error("{pattern:?} is not a cron schedule: {reason}")]
     Pattern {
         /// The pattern.
         pattern: String,
@@ -284,19 +284,19 @@ mod tests {
             ("", "it has 0 fields, not 5"),
             ("0 0 3 * * *", "it has 6 fields, not 5"),
             ("@daily", "it has 1 field, not 5"),
-            ("0 0 L * *", "have no meaning"),
-            ("0 0 * * 5#2", "'#' has no meaning"),
+            ("0 0 L * *", "are not supported"),
+            ("0 0 * * 5#2", "unexpected character '#'"),
             ("0 0 30 2 *", "it never matches a date"),
             ("0 0 31 feb,4,6,9,11 *", "it never matches a date"),
-            ("1,".repeat(1_000_000).as_str(), "is not a schedule: it is longer than 1000 bytes"),
+            ("1,".repeat(1_000_000).as_str(), "is not a cron schedule: it is longer than 1000 bytes"),
         ] {
             assert!(wrong(cron, "UTC").contains(reason), "{cron}: {}", wrong(cron, "UTC"));
         }
         for bad in ["61 * * * *", "* 24 * * *", "a b c d e", "5-1 * * * *", "*/0 * * * *"] {
             assert!(schedule(bad, "UTC").timetable().is_err(), "{bad}");
         }
-        insta::assert_snapshot!(wrong("0 3 * * *", "Europe/Berlim"), @r#""Europe/Berlim" is not a time zone (did you mean "Europe/Berlin"?)"#);
-        insta::assert_snapshot!(wrong("0 3 * * *", "Mars"), @r#""Mars" is not a time zone (write its IANA name, like "Europe/Berlin" or "UTC")"#);
+        insta::assert_snapshot!(wrong("0 3 * * *", "Europe/Berlim"), @r#"unknown time zone "Europe/Berlim" (did you mean "Europe/Berlin"?)"#);
+        insta::assert_snapshot!(wrong("0 3 * * *", "Mars"), @r#"unknown time zone "Mars" (write its IANA name, like "Europe/Berlin" or "UTC")"#);
     }
 
     #[test]

@@ -244,7 +244,7 @@ fn a_namespace_cannot_take_the_objectives_of_all() {
         (0..8).map(|at| (format!("o{at}"), json!({"objective": 99.9, "window": "30d"}))).collect();
     let one = |at| (format!("team/s{at}"), service(json!({"namespace": "team", "objectives": objectives})));
     let found = problems(&spec(Value::Object((0..13).map(one).collect()), json!({"namespaces": {"team": {}}})));
-    assert_eq!(found, "services: the namespace team has 104 objectives; the limit is 100");
+    assert_eq!(found, "services: the namespace team has 104 SLOs; the limit is 100");
 }
 
 #[test]
@@ -252,7 +252,7 @@ fn the_secrets_of_the_servers_are_given_to_nobody() {
     for secret in ["icefield-git-host-key", "icefield-sso-client-secret"] {
         let email = json!({"kind": "email", "to": ["a@b"], "sender": "a@b", "server": "smtps://b", "login": secret});
         assert!(
-            problems(&spec(json!({}), json!({"telemetry": {"alerts": [email]}}))).contains("belongs to the servers")
+            problems(&spec(json!({}), json!({"telemetry": {"alerts": [email]}}))).contains("reserved for the servers")
         );
     }
 }

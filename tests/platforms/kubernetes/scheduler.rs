@@ -1,4 +1,4 @@
-//! The bridge, with no other permissions than its own.
+//! The scheduler, with no other permissions than its own.
 
 use std::collections::BTreeSet;
 use std::process::{Child, Command};
@@ -62,7 +62,7 @@ impl Instance {
     }
 }
 
-/// Installs the bridge, and starts an instance that leads.
+/// Installs the scheduler, and starts an instance that leads.
 fn install(lab: &KubernetesLab) -> Instance {
     lab.environment.write("icefield.star", FILE);
     let address = reserve_port().unwrap().to_string();
@@ -90,7 +90,7 @@ fn bare_pod(lab: &KubernetesLab, name: &str) -> Value {
 #[test]
 fn the_bridge_places_explains_and_rebalances() {
     let lab = KubernetesLab::start(&NODES);
-    let bridge = install(&lab);
+    let scheduler = install(&lab);
     lab.expect(0, "apply --yes");
     assert_eq!((nodes(&lab, "web").len(), nodes(&lab, "cache").len()), (4, 1));
     assert_eq!(nodes(&lab, "helper"), nodes(&lab, "cache"));
@@ -98,14 +98,14 @@ fn the_bridge_places_explains_and_rebalances() {
         let terms = &pod["spec"]["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]["nodeSelectorTerms"];
         assert_eq!(terms[0]["matchFields"][0]["values"], json!([pod["spec"]["nodeName"]]), "{pod}");
     }
-    assert_has(reason(&lab.pods("db")[0]), &["left to Kubernetes, because its volumes"]);
+    assert_has(reason(&lab.pods("db")[0]), &["delegated to kube-scheduler because its volumes"]);
     assert_has(&lab.expect(0, "explain cache"), &["cache/2 is on", "packed", "require tier=back"]);
     let pod = lab.pods("cache")[0]["metadata"]["name"].as_str().unwrap().to_owned();
     let explained = lab.expect(0, &format!("explain {pod}"));
     assert!(explained.contains(&pod) && explained.matches(" is on ").count() == 1, "{explained}");
 
-    // Nothing follows this update but the bridge.
-    assert!(!lab.expect(0, "apply --yes --no-wait -Drelease=2").contains("no bridge runs"));
+    // Nothing follows this update but the scheduler.
+    assert!(!lab.expect(0, "apply --yes --no-wait -Drelease=2").contains("scheduler is not running"));
     wait_for("the update", || lab.expect(0, "status web").contains(" done"));
     assert!(lab.pods("web").iter().all(|pod| variable(pod, "RELEASE") == "2"));
 
@@ -117,13 +117,13 @@ fn the_bridge_places_explains_and_rebalances() {
     );
     let budget = "/apis/policy/v1/namespaces/lab/poddisruptionbudgets/web";
     lab.api.ok("PATCH", budget, &json!({ "spec": { "maxUnavailable": 0 } }));
-    assert_has(&lab.expect(4, "cluster rebalance --yes --seconds 1 --timeout 2s"), &["disruption budget"]);
+    assert_has(&lab.expect(4, "cluster rebalance --yes --seconds 1 --timeout 2s"), &["PodDisruptionBudget"]);
     assert!(nodes(&lab, "web").contains(&failing));
     lab.api.ok("PATCH", budget, &json!({ "spec": { "maxUnavailable": 1 } }));
     lab.expect(0, "cluster rebalance --yes --seconds 1");
     assert!(!nodes(&lab, "web").contains(&failing));
     assert!(lab.pods("web").iter().any(|pod| reason(pod) == "moved by a rebalancing"));
-    assert!(bridge.metric("pods_placed_total") >= Some(8));
+    assert!(scheduler.metric("pods_placed_total") >= Some(8));
 
     let own = lab.api.with_token(&lab.plane.login("icefield-system", "icefield-scheduler").0);
     for (method, path) in [
@@ -165,7 +165,7 @@ node("n2", cpu = 4, memory = "4GiB")
 service("web", run = exec(["sleep", "600"]), replicas = auto(min = 6, max = 9))
 "#;
     let _own = DevCluster::start(&lab.environment, &lab.environment.write("own/icefield.star", file), None);
-    assert_has(&lab.environment.ok(["kubernetes", "sync"]), &["the risk is gone", "web: room for 2 more replicas"]);
+    assert_has(&lab.environment.ok(["kubernetes", "sync"]), &["failure risk is gone", "web: reserved capacity for 2 more replicas"]);
     wait_for("the placeholders", || {
         lab.api.list("/api/v1/pods?labelSelector=icefield-reservation").iter().filter(|pod| is_ready(pod)).count() == 2
     });
@@ -214,7 +214,7 @@ fn no_pod_waits_for_a_bridge_that_is_away() {
         let pod = json!({ "metadata": { "name": "trial" }, "spec": { "containers": containers } });
         lab.api.ok("POST", "/api/v1/namespaces/lab/pods?dryRun=All", &pod)["spec"]["schedulingGates"].is_array()
     });
-    // This pod has no room for the bridge's annotations.
+    // This pod has no room for the scheduler's annotations.
     let full = json!({ "name": "full", "annotations": { "x": "y".repeat((256 << 10) - 10) } });
     let full = lab.api.ok(
         "POST",
@@ -234,7 +234,7 @@ fn no_pod_waits_for_a_bridge_that_is_away() {
     assert!(bare_pod(&lab, "ordinary")["spec"]["schedulingGates"].is_null());
     drop(follower);
     lab.expect(0, "apply --yes -Dweb=5");
-    assert_has(&lab.environment.ok(["kubernetes", "scheduler", "uninstall"]), &["is removed"]);
+    assert_has(&lab.environment.ok(["kubernetes", "scheduler", "uninstall"]), &["uninstalled"]);
     lab.environment.ok(["kubernetes", "scheduler", "install", "--image", "example.com/icefield:1"]);
     wait_for("its own pods", || {
         lab.api.list("/api/v1/namespaces/icefield-system/pods").iter().filter(|pod| is_ready(pod)).count() == 2
