@@ -75,7 +75,7 @@ fn memory_grows_in_place_and_at_once_after_a_kill() {
     });
 
     load(450);
-    wait_for("twice as much", || events().contains("was killed for want of memory"));
+    wait_for("twice as much", || events().contains("a replica was OOM-killed at"));
     cluster.until("it runs again", |status| all_healthy(status) && web(status).1["restarts"] != 0);
     assert_eq!(environment.run(["plan"]).code, Some(0), "the chosen size is no difference to the file");
     cluster.stop();

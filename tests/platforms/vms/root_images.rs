@@ -109,7 +109,7 @@ fn no_link_of_a_root_leads_to_the_files_of_this_computer() {
     let own = environment.write("own/ssh_host_rsa_key", "of this computer");
     fs::remove_dir_all(environment.path("root/etc/ssh")).unwrap();
     symlink(environment.path("own"), environment.path("root/etc/ssh")).unwrap();
-    assert!(build(&environment, "home", &[]).stderr.contains("escapes the archive root"));
+    assert!(build(&environment, "home", &[]).stderr.contains("leads out of it"));
     fs::remove_file(environment.path("root/etc/ssh")).unwrap();
     symlink(&own, environment.path("root/etc/fstab")).unwrap();
     result(&build(&environment, "home", &[]));

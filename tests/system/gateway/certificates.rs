@@ -127,7 +127,7 @@ site("elsewhere", "four.test", "http")"#
             |gateway: &Entrance| gateway.curl(&format!("https://{host}/"), &["--cacert", &root]).status == 200;
         wait_for(host, || {
             assert!(
-                events().lines().all(|line| !line.contains("no certificate") || line.contains("four.test")),
+                events().lines().all(|line| !line.contains("cannot obtain a certificate") || line.contains("four.test")),
                 "{}",
                 events()
             );

@@ -91,7 +91,7 @@ telemetry(interval = "1s", alerts = [
     wait_for("the failure of the webhook", || {
         environment
             .ok(["events", "--kind", "alert"])
-            .contains(&format!("by the webhook at {} has failed", hook.address))
+            .contains(&format!("cannot deliver an alert via the webhook at {}", hook.address))
     });
     hook.set(Mood::Kind);
     let find = |list: &str| {

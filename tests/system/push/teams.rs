@@ -75,7 +75,7 @@ fn no_team_reaches_another() {
 
     anna.commit(&[("icefield.star", &declaring("a"))]);
     anna.refused("shop-eu", "main:other", "may only use namespaces");
-    anna.refused("shop", "main:eu main:eu-x", "another team's");
+    anna.refused("shop", "main:eu main:eu-x", "belongs to another team");
     assert_has(&anna.git(&["fetch", &anna.url("shop-eu")]).stderr, &["may only use namespaces"]);
     for command in ["logs shop-eu/web", "status shop-eu", "rollback shop-eu"] {
         let outcome = anna.ssh(&[], command);

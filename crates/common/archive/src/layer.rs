@@ -166,7 +166,7 @@ mod tests {
             let copy = cleaned(&entry(&[], name, kind, &device)).unwrap();
             assert!(!String::from_utf8_lossy(&copy).contains("hidden"), "{kind:?}");
         }
-        assert!(cleaned(&entry(&[("size", b"0")], "a", EntryType::Regular, &device)).unwrap_err().contains("damaged"));
+        assert!(cleaned(&entry(&[("size", b"0")], "a", EntryType::Regular, &device)).unwrap_err().contains("corrupt"));
     }
 
     #[test]

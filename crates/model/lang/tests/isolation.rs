@@ -186,7 +186,7 @@ fn no_worker() {
     };
     let long = Limits::default().time;
     assert!(with("/nonexistent/worker", "", long).contains("cannot start the evaluation worker"));
-    assert!(with("true", "", long).contains("without an answer"));
-    assert!(with("echo", "{}", long).contains("without an answer"));
+    assert!(with("true", "", long).contains("without a response"));
+    assert!(with("echo", "{}", long).contains("without a response"));
     assert!(with("sleep", "3600", Duration::from_millis(200)).contains("timed out after 0.2 s"));
 }

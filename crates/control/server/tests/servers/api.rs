@@ -61,7 +61,7 @@ fn bad_requests_are_told_what_is_wrong() {
         ("POST", "/v1/ca", Some(b" []".to_vec()), ErrorCode::Invalid, "must not be a JSON array"),
         ("GET", "/v1/nodes/n1/config?after=x", None, ErrorCode::Invalid, "after"),
         ("GET", "/v1/status?afer=1", None, ErrorCode::Invalid, "afer"),
-        ("GET", "/v1/services/web/explain", None, ErrorCode::NotFound, "no service web"),
+        ("GET", "/v1/services/web/explain", None, ErrorCode::NotFound, "service web not found"),
         ("GET", "/v1/services/web/replicas/0/logs", None, ErrorCode::NotFound, "web/0"),
         ("GET", "/v1/services/web/replicas/-1/logs", None, ErrorCode::Invalid, "-1"),
         ("POST", "/v1/rebalance", Some(b"{}".to_vec()), ErrorCode::Conflict, "no spec has been applied yet"),
@@ -74,7 +74,7 @@ fn bad_requests_are_told_what_is_wrong() {
         ("POST", "/v1/rebalance/layout", layout("mine", -1), ErrorCode::Invalid, "column"),
         ("POST", "/v1/rebalance/layout", layout("My Own", 0), ErrorCode::Invalid, "column"),
         ("POST", "/v1/rebalance/start", Some(b"{}".to_vec()), ErrorCode::Invalid, "missing field"),
-        ("DELETE", "/v1/spec", None, ErrorCode::MethodNotAllowed, "/v1/spec does not take DELETE"),
+        ("DELETE", "/v1/spec", None, ErrorCode::MethodNotAllowed, "/v1/spec does not allow DELETE"),
         ("GET", "/v2/status", None, ErrorCode::NotFound, "path /v2/status not found"),
     ];
     for (method, path, body, code, words) in cases {
@@ -99,7 +99,7 @@ fn every_operation_is_served() {
         let body = operation.request.map(|_| b"{}".to_vec());
         let (status, text) = group.block_on(send(format!("{}{path}", group.url(0)), operation.method.as_str(), body));
         assert_ne!(status, 405, "{} {path}", operation.method);
-        assert!(!text.contains("there is nothing at"), "{} {path}: {text}", operation.method);
+        assert!(!text.contains("not found; see /v1/openapi.json"), "{} {path}: {text}", operation.method);
     }
     let (status, text) = group.block_on(send(format!("{}/v1/openapi.json", group.url(0)), "GET", None));
     assert_eq!(status, 200);

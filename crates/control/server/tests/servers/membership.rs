@@ -110,7 +110,7 @@ fn a_server_is_removed_only_if_the_others_can_decide_without_it() {
     let error = group.block_on(client.remove_server(&format!("s{leader}"), true)).unwrap_err().to_string();
     assert!(error.contains("only voter"), "{error}");
     let events = group.block_on(client.events(None, std::time::Duration::ZERO)).unwrap().events;
-    assert_eq!(events.iter().filter(|event| event.message.starts_with("is removed")).count(), 2, "{events:#?}");
+    assert_eq!(events.iter().filter(|event| event.message.starts_with("removed from the cluster")).count(), 2, "{events:#?}");
 }
 
 #[test]
