@@ -1,6 +1,6 @@
 // The cluster's API, and the live view of it.
 //
-// The token is kept for this tab only, and goes into a header. There is no cookie, so no other site can act in a person's name.
+// The token is kept for this tab only, and goes into a header. There is no cookie, so no other site can forge requests (CSRF).
 
 export const session = {
   get token() { return sessionStorage.getItem("token"); },
@@ -8,7 +8,7 @@ export const session = {
   /** The caller's name, role and namespaces. */
   caller: null,
   /** Called when the token is no longer accepted. */
-  onRefused: () => {},
+  onUnauthorized: () => {},
 };
 
 /** Returns true if the caller may change a service; without a name, any service. */
@@ -21,11 +21,11 @@ export function mayChange(service) {
 export async function request(path, { body, signal = AbortSignal.timeout(70_000) } = {}) {
   const headers = session.token ? { Authorization: `Bearer ${session.token}` } : {};
   const posting = body === undefined ? {} : { method: "POST", body: JSON.stringify(body), headers: { ...headers, "Content-Type": "application/json" } };
-  const answer = await fetch(`v1/${path}`, { headers, signal, cache: "no-store", ...posting });
-  if (answer.ok) return answer;
-  const { message = `the server answers with status ${answer.status}`, details = [] } = await answer.json().catch(() => ({}));
-  if (answer.status === 401 && session.caller) session.onRefused(message);
-  throw Object.assign(new Error(message), { details, status: answer.status });
+  const response = await fetch(`v1/${path}`, { headers, signal, cache: "no-store", ...posting });
+  if (response.ok) return response;
+  const { message = `the server returned status ${response.status}`, details = [] } = await response.json().catch(() => ({}));
+  if (response.status === 401 && session.caller) session.onUnauthorized(message);
+  throw Object.assign(new Error(message), { details, status: response.status });
 }
 
 export const call = async (path, options) => (await request(path, options)).json();
@@ -40,7 +40,7 @@ export const pause = (millis, signal) => new Promise((resolve) => {
 
 /**
  * Calls `work` now and every `millis` while the page is visible, until `signal` is aborted. Two calls never overlap. Returns a
- * function that has it called soon.
+ * function that triggers an early call.
  */
 export function repeat(signal, millis, work, onError = () => {}) {
   let wake = new AbortController();
@@ -58,7 +58,7 @@ export function repeat(signal, millis, work, onError = () => {}) {
   return soon;
 }
 
-/** The cluster as the last server-sent event has left it. It sends "change" after each one. */
+/** The cluster state as of the last server-sent event. Emits "change" after each one. */
 export const live = Object.assign(new EventTarget(), { nodes: new Map(), services: new Map(), servers: [], conditions: [], events: [], isKnown: false });
 
 /** Calls `render` now if the cluster is known, and after each change. */
@@ -71,22 +71,22 @@ function merge(map, changes) {
   Object.entries(changes).forEach(([name, value]) => (value ? map.set(name, value) : map.delete(name)));
 }
 
-/** The longest silence of a server, in milliseconds. It sends something every ten seconds. */
-const SILENCE = 25_000;
+/** The stream's idle timeout, in milliseconds. The server sends a keepalive every ten seconds. */
+const IDLE_TIMEOUT = 25_000;
 
 /** Reads one stream to its end. `EventSource` cannot send a token. */
 async function readStream(signal, onUpdate) {
-  const silent = new AbortController();
-  let heard = Date.now();
-  // Timers stand still while a computer sleeps, but its clock goes on.
-  const watchdog = setInterval(() => Date.now() - heard > SILENCE && silent.abort(), 1000);
+  const idle = new AbortController();
+  let lastUpdate = Date.now();
+  // Timers stop while the computer is suspended, so compare wall-clock times.
+  const watchdog = setInterval(() => Date.now() - lastUpdate > IDLE_TIMEOUT && idle.abort(), 1000);
   try {
-    const answer = await request("live", { signal: AbortSignal.any([signal, silent.signal]) });
-    const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
+    const response = await request("live", { signal: AbortSignal.any([signal, idle.signal]) });
+    const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
     for (let rest = "", isFirst = true; ;) {
       const { value, done } = await reader.read();
       if (done) return;
-      heard = Date.now();
+      lastUpdate = Date.now();
       const events = (rest + value).split("\n\n");
       rest = events.pop();
       for (const event of events.filter((text) => text.startsWith("data:"))) {
@@ -99,18 +99,18 @@ async function readStream(signal, onUpdate) {
   }
 }
 
-/** Keeps `live` up to date until `signal` is aborted. `onConnection` gets the time of the last news, or null while it is live. */
+/** Keeps `live` up to date until `signal` is aborted. `onConnection` gets the time of the last update, or null while it is live. */
 export async function follow(signal, onConnection) {
   const changed = () => live.dispatchEvent(new Event("change"));
   const fetchEvents = repeat(signal, 60_000, async () => {
     const known = live.events.at(-1)?.number ?? 0;
-    // A cluster that was restored or made anew counts from a lower number.
+    // A cluster that was restored or recreated counts from a lower number.
     const after = known > live.lastEvent ? 0 : known;
     const { events } = await call(`events?after=${after}`, { signal });
     live.events = [...(after ? live.events : []), ...events].slice(-1300);
     if (events.length && live.isKnown) changed();
   });
-  let [failures, heard] = [0, Date.now()];
+  let [failures, lastUpdate] = [0, Date.now()];
   while (!signal.aborted) {
     await readStream(signal, ({ nodes, services, cluster, servers, conditions, last_event: lastEvent }, isFirst) => {
       if (isFirst) [live.nodes, live.services].forEach((map) => map.clear());
@@ -118,11 +118,11 @@ export async function follow(signal, onConnection) {
       merge(live.nodes, nodes);
       merge(live.services, services);
       Object.assign(live, { cluster, servers, conditions, lastEvent, isKnown: true });
-      [failures, heard] = [0, Date.now()];
+      [failures, lastUpdate] = [0, Date.now()];
       onConnection(null);
       changed();
     }).catch(() => {});
-    if (!signal.aborted) onConnection(heard);
+    if (!signal.aborted) onConnection(lastUpdate);
     await pause(Math.min(250 * 2 ** failures++, 5000) * (0.5 + Math.random()), signal);
   }
 }

@@ -1,4 +1,4 @@
-// The frame of all pages, and the way between them.
+// The page shell and the router.
 
 import { call, follow, live, mayChange, session, watch } from "./api.js";
 import { fill, h } from "./dom.js";
@@ -16,14 +16,14 @@ const [header, main, notice] = ["header", "main", "#notice"].map((selector) => d
 /** The pages by the first part of their address, each with its title in the navigation if it has one. */
 const PAGES = new Map([
   ["", [overviewPage, "Overview"]],
-  ["objectives", [objectivesPage, "Objectives"]],
+  ["slos", [objectivesPage, "SLOs"]],
   ["activity", [activityPage, "Activity"]],
   ["plan", [planPage, "Plan"]],
   ["service", [servicePage]],
   ["node", [nodePage]],
 ]);
 
-/** These end what the present page does, and what the whole login does. */
+/** Abort the work of the current page and of the whole session. */
 let [page, login] = [new AbortController(), new AbortController()];
 
 function address() {
@@ -74,14 +74,14 @@ async function start() {
     session.caller = await call("caller");
   } catch (error) {
     if ([401, 403].includes(error.status)) return showLogin(error.message);
-    notice.textContent = `The cluster does not answer: ${error.message}. Trying again …`;
+    notice.textContent = `Cannot reach the cluster: ${error.message}. Retrying …`;
     return setTimeout(start, 2000);
   }
   login.abort();
   login = new AbortController();
   watch(login.signal, showHeader);
-  follow(login.signal, (heard) => {
-    const text = heard ? `The connection is lost, so this is the cluster as of ${format.time(heard)}. Trying again …` : "";
+  follow(login.signal, (lastUpdate) => {
+    const text = lastUpdate ? `Connection lost; showing data as of ${format.time(lastUpdate)}. Retrying …` : "";
     if (notice.textContent !== text) notice.textContent = text;
   });
   showPage();
@@ -112,6 +112,6 @@ addEventListener("drop", (event) => {
 });
 
 if (localStorage.getItem("theme")) document.documentElement.dataset.theme = localStorage.getItem("theme");
-session.onRefused = showLogin;
+session.onUnauthorized = showLogin;
 takeToken();
 finishLogin().then(start, (error) => showLogin(error.message));

@@ -6,18 +6,18 @@ import * as format from "./format.js";
 
 const [HEIGHT, LEFT, TOP, BOTTOM] = [120, 58, 6, 20];
 const RANGES = [["10m", "10 minutes"], ["1h", "hour"], ["6h", "6 hours"], ["24h", "24 hours"], ["7d", "7 days"], ["30d", "30 days"]];
-const SOURCES = { prometheus: "From Prometheus.", fallback: "From the cluster's own history: Prometheus does not answer, or has nothing." };
+const SOURCES = { prometheus: "From Prometheus.", fallback: "From the built-in history: Prometheus is unreachable or has no data." };
 
 /** The charts that a subject may have: a title, a format, and the lines with their columns, labels and tones. */
 const CHARTS = [
   ["Requests", format.rate, [["requests_rate", "all", "busy"], ["errors_rate", "failed", "bad"]]],
   ["Latency", format.seconds, [["latency_p50", "median", "busy"], ["latency_p99", "p99", "second"]]],
-  ["Cores in use", format.cores, [["cpu", "", "busy"]]],
+  ["CPU usage", format.cores, [["cpu", "", "busy"]]],
   ["Memory", format.bytes, [["memory", "", "busy"]]],
-  ["Replicas", format.whole, [["desired", "wanted", "soft"], ["healthy", "healthy", "good"]]],
+  ["Replicas", format.whole, [["desired", "desired", "soft"], ["healthy", "healthy", "good"]]],
   ["Ready nodes", format.whole, [["nodes", "", "good"]]],
   ["Disk", format.percent, [["disk", "", "busy"]]],
-  ["Network to other nodes", format.seconds, [["round_trip", "round trip", "busy"], ["jitter", "jitter", "second"]]],
+  ["Node-to-node latency", format.seconds, [["round_trip", "round trip", "busy"], ["jitter", "jitter", "second"]]],
 ];
 
 /** Returns a round number that is at least `value`. */
@@ -84,7 +84,7 @@ export const timeline = (events) => events.toReversed().map(({ at, subject, mess
 export function history(signal, query, concerns) {
   const [charts, note] = [h("div.charts"), h("p.legend")];
   const events = h("ol.timeline.scrolls", { tabindex: 0, "aria-label": "Events" });
-  const range = h("select", { "aria-label": "Time shown", onchange: () => (sessionStorage.setItem("range", range.value), reload()) },
+  const range = h("select", { "aria-label": "Time range", onchange: () => (sessionStorage.setItem("range", range.value), reload()) },
     RANGES.map(([value, text]) => h("option", { value, selected: value === (sessionStorage.getItem("range") ?? "10m") }, `Last ${text}`)));
   let series;
   const render = () => {
@@ -93,14 +93,14 @@ export function history(signal, query, concerns) {
     const own = Object.keys(series.values).filter((column) => column.startsWith("own.")).slice(0, 16)
       .map((column) => [column.slice(4), column.endsWith("_total") ? format.rate : format.number, [[column, "", "busy"]]]);
     const shown = [...CHARTS, ...own].map(([title, write, lines]) => [title, write, lines.filter(([column]) => has(column))]).filter(([, , lines]) => lines.length);
-    // A young cluster fills the width with what it has.
+    // With little history, the available data is stretched to the full width.
     const to = Math.max(series.times.at(-1) ?? 0, Date.now() - 60_000);
     const span = [Math.min(series.times.find((_, at) => Object.values(series.values).some((column) => column[at] != null)) ?? to, to - 60_000), to];
     const isMark = (event) => event.at >= span[0] && event.at <= to && ["apply", "rollout", "objective", "node", "note"].includes(event.kind);
     const marks = live.events.filter(isMark).filter(concerns).slice(-40);
     const width = Math.max(parseFloat(getComputedStyle(charts).gridTemplateColumns) || 0, 200);
     fill(charts, shown.map((one) => chart(one, series, span, marks, width)));
-    const text = shown.length ? `Measured until ${format.time(series.times.at(-1))}. Dashed lines are events.` : "Nothing was measured yet; the first values come within half a minute.";
+    const text = shown.length ? `Data up to ${format.time(series.times.at(-1))}. Dashed lines are events.` : "No data yet; the first samples arrive within 30 seconds.";
     fill(note, `${text} ${SOURCES[series.source] ?? ""}`);
   };
   const reload = repeat(signal, 5000, async () => {

@@ -2,7 +2,7 @@
 
 const SVG = new Set(["svg", "path", "line", "text", "g", "title"]);
 
-/** Creates an element from a tag with classes, like "p.soft", optional attributes, and children. Empty children are left out. */
+/** Creates an element from a tag with classes, like "p.soft", optional attributes, and children. Empty children are omitted. */
 export function h(selector, ...rest) {
   const [tag, ...classes] = selector.split(".");
   const element = SVG.has(tag) ? document.createElementNS("http://www.w3.org/2000/svg", tag) : document.createElement(tag);
@@ -33,7 +33,7 @@ export function fill(parent, ...children) {
 /** Creates a titled part of a page. `tools` stand beside the title. */
 export const card = (title, tools, ...body) => h("section.card.stack", h("div.row.apart", h("h2", title), tools), body);
 
-/** Creates a table. Columns whose heading begins with "~" are left out on a phone. */
+/** Creates a table. Columns whose heading begins with "~" are omitted on a phone. */
 export function table(label, headings, rows) {
   const tag = (name, column) => (headings[column].startsWith("~") ? `${name}.wide` : name);
   return h("div.scrolls", { tabindex: 0, role: "group", "aria-label": label },
@@ -48,8 +48,8 @@ export function bar(share, tone = "busy", behind = 0) {
   return h(`span.bar.${tone}`, part("span.behind", behind), part("span", share));
 }
 
-/** Creates a row of figures, each from a label, a value, a note and a tone. */
-export const tiles = (figures) => h("dl.tiles", figures.filter(Boolean).map(([label, value, note, tone = ""]) =>
+/** Creates a row of stat tiles, each from a label, a value, a note and a tone. */
+export const tiles = (stats) => h("dl.tiles", stats.filter(Boolean).map(([label, value, note, tone = ""]) =>
   h("div.card", h("dt", label), h(`dd.value.${tone}`, value), note && h("dd.soft", [note]))));
 
 const TONES = {
@@ -62,11 +62,11 @@ const TONES = {
 /** Returns the class that colours a state of the API. */
 export const tone = (state) => Object.keys(TONES).find((name) => TONES[name].includes(state)) ?? "busy";
 export const pill = (state, text = state.replace("-", " ")) => h(`span.pill.${tone(state)}`, text);
-export const alertPill = (severity) => pill(severity, severity === "page" ? "urgent" : "soon");
+export const alertPill = (severity) => pill(severity, severity === "page" ? "page" : "ticket");
 export const serviceLink = (name) => h("a", { href: `#/service/${name}` }, name);
 export const nodeLink = (name) => h("a", { href: `#/node/${name}` }, name);
 
-/** Asks before an action. Resolves to true if the person agrees. */
+/** Shows a confirmation dialog. Resolves to true if the user confirms. */
 export function confirmed(action, ...explanation) {
   return new Promise((resolve) => {
     const button = (tag, text, value) => h(tag, { onclick: () => dialog.close(value) }, text);

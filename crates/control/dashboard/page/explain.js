@@ -1,4 +1,4 @@
-// The reasons for a replica's place, as a picture of the scores.
+// Explains a replica's placement by charting the scheduler's scores.
 
 import { call, servicePath } from "./api.js";
 import { bar, h, nodeLink, table } from "./dom.js";
@@ -18,19 +18,19 @@ function scores(candidates) {
   rows.push([h("b", "Total"), ...candidates.map(({ score }, at) => cell(total(score), at ? "busy" : "good"))]);
   return h("div.scores",
     table("Scores", ["Rule", ...candidates.map(({ node }, at) => (at ? node : `${node} (here)`))], rows),
-    h("p.legend", "More points are better; orange bars are points taken away. A running replica moves only for a clear gain."));
+    h("p.legend", "Higher scores are better; orange bars are penalties. A running replica moves only for a clear gain."));
 }
 
 export async function explanation(service, index, signal) {
   const { replicas } = await call(`${servicePath(service)}/explain`, { signal });
   const found = replicas.find(({ explanation }) => explanation.replica === `${service}/${index}`);
-  if (!found) return h("p.soft", "This replica is on its way out.");
+  if (!found) return h("p.soft", "This replica is terminating.");
   const { assignment, score, alternatives, excluded } = found.explanation;
   return [
     h("h3", { tabindex: -1 }, `Why ${service}/${index} is on ${assignment?.node ?? "no node"}`),
     found.decided && h("p", `When it was placed: ${found.decided}`),
     assignment && scores([{ node: assignment.node, score }, ...alternatives]),
-    excluded.length > 0 && table("Nodes that cannot take it", ["Kept out by", "Nodes", "What would help"], excluded.map(({ rule, nodes, examples, fix }) =>
+    excluded.length > 0 && table("Excluded nodes", ["Excluded by", "Nodes", "Suggested fix"], excluded.map(({ rule, nodes, examples, fix }) =>
       [rule, [examples.map((node, at) => [at > 0 && ", ", nodeLink(node)]), nodes > examples.length && ` and ${format.whole(nodes - examples.length)} more`], fix])),
   ];
 }

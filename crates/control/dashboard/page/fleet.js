@@ -1,17 +1,17 @@
-// The picture of the fleet: a card for each node of a small one, and a square for each node of a large one.
+// The fleet map: a card for each node of a small one, and a square for each node of a large one.
 
 import { live, watch } from "./api.js";
 import { bar, card, fill, h, pill, tone } from "./dom.js";
 import * as format from "./format.js";
 
-/** The most nodes that get cards, and the most replicas of a node that get dots. */
+/** The maximum number of node cards, and of replica dots per node. */
 const [CARDS, DOTS] = [36, 40];
 const byName = new Intl.Collator("en", { numeric: true }).compare;
 
 const replicaCounts = (node) => Object.entries(node.replicas).map(([state, count]) => `${count} ${state}`).join(", ") || "no replicas";
 
 /** Returns the tone of what is worst about a node, or null if all is well. */
-function trouble(node) {
+function worstTone(node) {
   const tones = [node.state, ...Object.keys(node.replicas)].map(tone);
   return ["bad", "warn", "soft", "busy"].find((one) => tones.includes(one)) ?? null;
 }
@@ -47,7 +47,7 @@ function squares() {
     if (!cells[at] || at === chosen) return;
     chosen = at;
     const node = live.nodes.get(cells[at].name);
-    const load = node?.load ? `; processor ${node.load[0]}%, memory ${node.load[1]}%` : "";
+    const load = node?.load ? `; CPU ${node.load[0]}%, memory ${node.load[1]}%` : "";
     fill(described, h("b", cells[at].name), node && ` is ${node.state}: ${replicaCounts(node)}${load}`);
     draw(shown);
   };
@@ -76,14 +76,14 @@ function squares() {
     cells = [];
     let top = 0;
     all.forEach(([zone, own], at) => {
-      const troubled = own.filter((name) => trouble(live.nodes.get(name))).length;
+      const unsettled = own.filter((name) => worstTone(live.nodes.get(name))).length;
       Object.assign(context, { globalAlpha: 1, fillStyle: colours.soft });
-      context.fillText(`${zone} · ${format.count(own.length, "node")}${troubled ? ` · ${format.whole(troubled)} not at rest` : ""}`, 0, top + 20);
+      context.fillText(`${zone} · ${format.count(own.length, "node")}${unsettled ? ` · ${format.whole(unsettled)} unhealthy or changing` : ""}`, 0, top + 20);
       own.forEach((name, place) => {
         const cell = { name, x: (place % columns) * size, y: top + 28 + Math.floor(place / columns) * size };
         const node = live.nodes.get(name);
-        const [worst, load] = [trouble(node), Math.max(...(node.load ?? node.reserved).slice(0, 2))];
-        // Trouble has a shape of its own, for those who cannot tell the colours apart.
+        const [worst, load] = [worstTone(node), Math.max(...(node.load ?? node.reserved).slice(0, 2))];
+        // Unhealthy nodes also differ in shape, for colour-blind users.
         const inset = worst ? 0 : size > 8 ? 2 : 1;
         Object.assign(context, { fillStyle: colours[worst ?? "good"], globalAlpha: worst ? 1 : 0.2 + Math.min(load / 100, 1) * 0.8 });
         context.fillRect(cell.x, cell.y, size - inset, size - inset);
@@ -112,8 +112,8 @@ export function fleet(signal) {
     filter.hidden = sorted.length <= CARDS / 3;
     if (shown === picture) draw(names);
     else fill(cards, zones(names).map(([zone, own]) => h("div.zone.stack.tight", h("h3", zone), h("div.nodes", own.map(nodeCard)))));
-    const load = shown === picture ? "Stronger green is more load." : "A dot is a replica. Bars are use, pale ones what is reserved.";
-    fill(legend, names.length ? [pill("healthy"), pill("starting"), pill("pending", "waiting"), pill("failed"), load] : "There is no such node.");
+    const load = shown === picture ? "Deeper green means higher load." : "Each dot is a replica. Solid bars show usage, pale bars reservations.";
+    fill(legend, names.length ? [pill("healthy"), pill("starting"), pill("pending"), pill("failed"), load] : "No matching nodes.");
   }
   // The picture needs its width, so it is drawn once it is on the page.
   queueMicrotask(() => watch(signal, render));

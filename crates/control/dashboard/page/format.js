@@ -1,4 +1,4 @@
-// Numbers and times for people.
+// Human-readable numbers and times.
 
 const formats = { short: new Intl.NumberFormat("en", { maximumSignificantDigits: 3 }), whole: new Intl.NumberFormat("en") };
 
@@ -9,7 +9,7 @@ export const cores = (value) => number(Math.round(value * 1e4) / 1e4);
 export const rate = (value) => `${number(value)}/s`;
 export const revision = (hash) => hash?.slice(0, 10) ?? "";
 
-/** Writes a share from 0 to 1. Near 100 % it is cut and not rounded, so that 99.9999 % does not look perfect. */
+/** Formats a ratio from 0 to 1. Near 100 % it is truncated instead of rounded, so that 99.9999 % does not look perfect. */
 export const percent = (share) => `${share > 0.99 ? Math.floor(share * 1e5 + 1e-6) / 1e3 : number(share * 100)}%`;
 
 export function bytes(value) {

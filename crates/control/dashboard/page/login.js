@@ -23,8 +23,8 @@ export async function finishLogin() {
   if (!query.has("state")) return;
   sessionStorage.removeItem("login");
   history.replaceState(null, "", redirect + (begun?.hash ?? ""));
-  if (query.get("state") !== begun?.state) throw new Error("this login was not begun here");
-  if (!query.has("code")) throw new Error(`the provider has refused the login: ${query.get("error")}`);
+  if (query.get("state") !== begun?.state) throw new Error("invalid state: this login was not started in this tab");
+  if (!query.has("code")) throw new Error(`the provider rejected the login: ${query.get("error")}`);
   const grant = { type: "authorization_code", code: query.get("code"), verifier: begun.verifier, redirect_uri: redirect };
   const { token } = await call("login", { body: { grant } });
   session.token = atob(token);
@@ -35,7 +35,7 @@ export function loginPage(problem, onToken) {
   const provider = h("div.stack");
   const offer = ({ authorization_url: url }) =>
     fill(provider, url && h("button.primary", { type: "button", onclick: () => beginLogin(url) }, `Log in with ${new URL(url).host}`));
-  // A cluster without users does not even tell that.
+  // A cluster without users responds with 401 even to this request.
   call("login").then(offer, (error) => error.status !== 401 && fill(provider, h("p.warn", error.message)));
   const submit = (event) => {
     event.preventDefault();
@@ -48,6 +48,6 @@ export function loginPage(problem, onToken) {
     provider,
     h("div.stack.tight", h("label", { for: "token" }, "Token"), token),
     h("button", "Log in with the token"),
-    h("p.soft", "On your own machine, ", h("code", "icefield dashboard"), " prints an address that needs none. An admin makes one with ",
+    h("p.soft", "On your own machine, ", h("code", "icefield dashboard"), " prints a URL that logs you in. An admin can create a token with ",
       h("code", "icefield auth token create"), "."));
 }

@@ -1,19 +1,19 @@
-// The output of a service's replicas, in the order of time.
+// The merged logs of a service's replicas.
 //
-// It asks again and again instead of following each replica, because a browser has only six connections to a server without TLS.
+// Polls instead of streaming from each replica, because a browser has only six connections to a server without TLS.
 
 import { repeat, request, servicePath } from "./api.js";
 import { card, fill, h } from "./dom.js";
 import * as format from "./format.js";
 
-/** The most replicas, lines, and characters of a line that are shown. */
+/** The maximum number ofreplicas, lines, and characters of a line that are shown. */
 const [REPLICAS, LINES, CHARACTERS] = [6, 200, 2000];
-/** The lines that look like trouble, in the syntax that the servers and JavaScript share. */
-const TROUBLE = "error|fail|fatal|panic|exception|traceback|refused| 5[0-9][0-9]( |$)";
+/** The lines that look like errors, in the syntax that the servers and JavaScript share. */
+const ERROR_PATTERN = "error|fail|fatal|panic|exception|traceback|refused| 5[0-9][0-9]( |$)";
 
-/** Reads the end of an answer, so that lines of any length cost little memory. */
-async function lastText(answer) {
-  const reader = answer.body.pipeThrough(new TextDecoderStream()).getReader();
+/** Reads the end of a response, so that lines of any length cost little memory. */
+async function lastText(response) {
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   for (let text = ""; ;) {
     const { value, done } = await reader.read();
     if (done) return text;
@@ -26,20 +26,20 @@ export function logs(signal, name, replicas) {
   const note = h("p.legend");
   const restart = () => (kept = new Map(), reload());
   const search = h("input", { type: "search", placeholder: "Search", "aria-label": "Search the log", oninput: restart });
-  const troubleOnly = h("input", { type: "checkbox", onchange: restart });
-  const isTrouble = new RegExp(TROUBLE, "i");
+  const errorsOnly = h("input", { type: "checkbox", onchange: restart });
+  const isError = new RegExp(ERROR_PATTERN, "i");
   /** The lines of each replica. */
   let kept = new Map();
 
   async function update(own, index) {
     const known = own.get(index) ?? [];
     const since = known.at(-1)?.at;
-    const grep = search.value ? search.value.replace(/[\\.+*?()|[\]{}^$]/g, "\\$&") : troubleOnly.checked && TROUBLE;
+    const grep = search.value ? search.value.replace(/[\\.+*?()|[\]{}^$]/g, "\\$&") : errorsOnly.checked && ERROR_PATTERN;
     const query = new URLSearchParams({ times: true, tail: LINES, ...(since && { since }), ...(grep && { grep: `(?i)${grep}` }) });
     const text = await lastText(await request(`${servicePath(name)}/replicas/${index}/logs?${query}`, { signal }));
     const lines = text.split("\n").map((line) => line.match(/^(\d{1,13}|-) (.*)/s)).filter(Boolean)
       .map(([, at, line]) => ({ at: Number(at) || 0, index, text: line.slice(0, CHARACTERS).replace(/\x1b\[[0-9;]*[a-zA-Z]/g, "") }));
-    // The answer repeats the lines of the last millisecond.
+    // The response repeats the lines of the last millisecond.
     own.set(index, [...known.filter((line) => line.at < since), ...lines].slice(-LINES));
   }
 
@@ -50,16 +50,16 @@ export function logs(signal, name, replicas) {
     const failures = [];
     const shown = indexes.slice(0, REPLICAS);
     await Promise.all(shown.map((index) => update(own, index).catch((error) => failures.push(`${name}/${index}: ${error.message}.`))));
-    const wanted = (line) => !troubleOnly.checked || isTrouble.test(line.text);
+    const wanted = (line) => !errorsOnly.checked || isError.test(line.text);
     const lines = shown.flatMap((index) => own.get(index) ?? []).filter(wanted).sort((one, other) => one.at - other.at).slice(-LINES);
-    // Whoever has scrolled up is reading, or copying.
+    // Do not disturb a user who has scrolled up to read or copy.
     if (own !== kept || (view.scrollHeight - view.scrollTop - view.clientHeight > 40 && view.dataset.for === filters())) return;
     view.dataset.for = filters();
-    const show = ({ at, index, text }) => h("div", h("span.soft", `${at ? format.time(at) : ""} /${index} `), h(isTrouble.test(text) ? "span.bad" : "span", text));
-    fill(view, lines.length ? lines.map(show) : h("span.soft", "There are no such lines."));
+    const show = ({ at, index, text }) => h("div", h("span.soft", `${at ? format.time(at) : ""} /${index} `), h(isError.test(text) ? "span.bad" : "span", text));
+    fill(view, lines.length ? lines.map(show) : h("span.soft", "No matching lines."));
     view.scrollTop = view.scrollHeight;
-    fill(note, [indexes.length > REPLICAS && `${REPLICAS} of ${indexes.length} replicas, those in trouble first.`, ...failures].filter(Boolean).join(" "));
+    fill(note, [indexes.length > REPLICAS && `${REPLICAS} of ${indexes.length} replicas, unhealthy ones first.`, ...failures].filter(Boolean).join(" "));
   });
-  const filters = () => `${troubleOnly.checked} ${search.value}`;
-  return card("Log", h("div.row", h("label.row", troubleOnly, "Only errors"), search), view, note);
+  const filters = () => `${errorsOnly.checked} ${search.value}`;
+  return card("Logs", h("div.row", h("label.row", errorsOnly, "Only errors"), search), view, note);
 }

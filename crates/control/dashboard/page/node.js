@@ -12,13 +12,13 @@ export function nodePage(signal, name) {
     const { replicas: own } = await call(`nodes/${name}/replicas`, { signal });
     const rows = own.map(([service, { index, state, revision, message }]) =>
       [[serviceLink(service), `/${index}`], pill(state), h("code", format.revision(revision)), state !== "healthy" && message]);
-    fill(replicas, table("Replicas", ["Replica", "State", "Version", "~Message"], rows.slice(0, 500)));
+    fill(replicas, table("Replicas", ["Replica", "State", "Revision", "~Message"], rows.slice(0, 500)));
   });
   let known;
   watch(signal, () => {
     const node = live.nodes.get(name);
     if (known !== (known = node)) reload();
-    if (!node) return fill(head, h("h1", name), h("p.soft", "The cluster has no such node."));
+    if (!node) return fill(head, h("h1", name), h("p.soft", "Node not found."));
     const used = (at) => (node.load ? `${node.load[at]}%` : "–");
     fill(head,
       h("div.row", h("h1", name), pill(node.state), node.zone && h("span.soft", `zone ${node.zone}`)),

@@ -1,4 +1,4 @@
-// The first page. It answers: is it well, what will run out, and what has changed?
+// The overview page: health, capacity and recent changes.
 
 import { live, watch } from "./api.js";
 import { history } from "./chart.js";
@@ -6,20 +6,20 @@ import { alertPill, bar, card, fill, h, nodeLink, pill, serviceLink, table, tile
 import { fleet } from "./fleet.js";
 import * as format from "./format.js";
 
-/** The most findings and services that are listed, and the use in percent from which something is about to run out. */
+/** The maximum number offindings and services that are listed, and the use in percent from which something is about to run out. */
 const [FINDINGS, SERVICES, FULL] = [6, 50, 90];
 const URGENCY = ["bad", "warn", "busy"];
 
-/** Returns what a person should know about a service, the most urgent first: each with its tone and its text. */
+/** Returns what a user should know about a service, the most urgent first: each with its tone and its text. */
 export function findings({ desired, healthy, rollout, problem, errors, alert }) {
   const why = problem ? `: ${problem}` : "";
   const isRolling = rollout?.state === "progressing";
   const found = [
     healthy < desired && !isRolling && [healthy ? "warn" : "bad", `has ${healthy} of ${format.count(desired, "replica")} healthy${why}`],
-    errors >= 10 && ["bad", `has failed ${format.percent(errors / 1000)} of its requests in the last two minutes; its log may say why`],
-    alert && [alert === "page" ? "bad" : "warn", "uses up the error budget of an objective too fast"],
+    errors >= 10 && ["bad", `has failed ${format.percent(errors / 1000)} of its requests in the last two minutes; check its logs`],
+    alert && [alert === "page" ? "bad" : "warn", "is burning an SLO's error budget too fast"],
     isRolling && [rollout.paused ? "warn" : "busy", `is being rolled out${rollout.paused ? ", and paused" : ""}: ${rollout.message}`],
-    rollout && !isRolling && ["warn", `${rollout.state === "failed" ? "has a failed rollout" : "is not at its declared version"}: ${rollout.message}`],
+    rollout && !isRolling && ["warn", `${rollout.state === "failed" ? "has a failed rollout" : "is not at its desired revision"}: ${rollout.message}`],
   ];
   return found.filter(Boolean).sort(([one], [other]) => URGENCY.indexOf(one) - URGENCY.indexOf(other));
 }
@@ -37,7 +37,7 @@ function conditionText({ subject, message, hint }) {
 function allFindings() {
   const found = live.conditions.map((condition) => [condition.severity === "page" ? "bad" : "warn", () => conditionText(condition)]);
   const subjects = new Set(live.conditions.map(({ subject }) => subject));
-  // The rest is worth a look, and is no condition (yet).
+  // The remaining findings are not conditions (yet), but deserve attention.
   for (const [name, service] of live.services) {
     if (!subjects.has(`service/${name}`)) found.push(...findings({ ...service, alert: null }).map(([tone, text]) => [tone, () => [serviceLink(name), ` ${text}`]]));
   }
@@ -51,15 +51,15 @@ function allFindings() {
 function summary() {
   const found = allFindings();
   const urgent = found.filter(([tone]) => tone !== "busy").length;
-  const calm = live.cluster ? "All is well" : "Nothing is declared yet";
+  const calm = live.cluster ? "No issues" : "No spec applied yet";
   return [
-    h("h1", urgent ? `${format.count(urgent, "thing")} to look at` : calm),
+    h("h1", urgent ? `${format.count(urgent, "issue")}` : calm),
     found.length > 0 && findingList(found.slice(0, FINDINGS).map(([tone, text]) => [tone, text()])),
     found.length > FINDINGS && h("p.soft", `and ${format.whole(found.length - FINDINGS)} more`),
   ];
 }
 
-function figures() {
+function stats() {
   const [services, nodes] = [[...live.services.values()], [...live.nodes.values()]];
   const sum = (list, value) => list.reduce((total, one) => total + value(one), 0);
   const of = (part, all) => `${format.whole(part)} / ${format.whole(all)}`;
@@ -72,7 +72,7 @@ function figures() {
   const [fullest, disk] = [...live.nodes].reduce((most, [name, node]) => (node.load?.[2] > most[1] ? [name, node.load[2]] : most), [null, -1]);
   return tiles([
     ["Healthy replicas", of(sum(services, (one) => Math.min(one.healthy, one.desired)), sum(services, (one) => one.desired)), `in ${format.count(services.length, "service")}`],
-    ["Working nodes", of(working.length, nodes.length), `and ${format.count(live.servers.length, "server")}`],
+    ["Active nodes", of(working.length, nodes.length), `and ${format.count(live.servers.length, "server")}`],
     share("CPU", 0),
     share("Memory", 1),
     ["Fullest disk", fullest ? `${disk}%` : "–", fullest && nodeLink(fullest), disk >= FULL ? "warn" : ""],
@@ -93,8 +93,8 @@ function serviceTable(wanted) {
     alert && alertPill(alert),
   ]);
   return [
-    table("Services", ["Service", "Healthy", "~Version", "~Rollout", "Errors", "~Restarts", "~Alert"], rows),
-    all.length > SERVICES && h("p.soft", `${format.whole(all.length - SERVICES)} more; the filter finds them.`),
+    table("Services", ["Service", "Healthy", "~Revision", "~Rollout", "Errors", "~Restarts", "~Alert"], rows),
+    all.length > SERVICES && h("p.soft", `${format.whole(all.length - SERVICES)} more; use the filter to find them.`),
   ];
 }
 
@@ -104,7 +104,7 @@ export function overviewPage(signal) {
   const filter = h("input", { type: "search", placeholder: "Name", "aria-label": "Filter services", oninput: listServices });
   watch(signal, () => {
     fill(head, summary());
-    fill(numbers, figures());
+    fill(numbers, stats());
     filter.hidden = live.services.size <= 12;
     listServices();
   });

@@ -1,4 +1,4 @@
-// The version of a service, its rollout, and the buttons that steer it.
+// The version of a service, its rollout, and the buttons that control it.
 
 import { call, live, mayChange, servicePath } from "./api.js";
 import { bar, card, confirmed, fill, h, pill, serviceLink, table } from "./dom.js";
@@ -7,8 +7,8 @@ import * as format from "./format.js";
 /** The steps of each strategy: the phases of the API, with their words. */
 const STEPS = {
   rolling: [["waiting", "Dependencies"], ["rolling", "Replace replicas"]],
-  canary: [["waiting", "Dependencies"], ["trial", "Try canaries"], ["held", "Hold"], ["rolling", "Replace the rest"]],
-  "blue-green": [["waiting", "Dependencies"], ["trial", "Start new beside old"], ["held", "Hold"], ["switched", "Switch"]],
+  canary: [["waiting", "Dependencies"], ["trial", "Canary"], ["held", "Hold"], ["rolling", "Replace the rest"]],
+  "blue-green": [["waiting", "Dependencies"], ["trial", "Start green"], ["held", "Hold"], ["switched", "Switch"]],
 };
 
 /** Returns the leaves of a value by their paths. A list of words, such as a command, is one leaf. */
@@ -41,8 +41,8 @@ function actions({ rollout }, back) {
   return [
     isRolling && rollout.phase === "held" && ["promote", "Promote"],
     isRolling && (rollout.paused ? ["resume", "Resume"] : ["pause", "Pause"]),
-    back && ["undo", "Undo this upgrade"],
-    ["failed", "rolled-back"].includes(rollout?.state) && ["retry", "Try the upgrade again"],
+    back && ["undo", "Roll back"],
+    ["failed", "rolled-back"].includes(rollout?.state) && ["retry", "Retry rollout"],
   ].filter(Boolean);
 }
 
@@ -55,9 +55,9 @@ export function rollout(signal, name, onChange) {
     const others = live.events.filter(({ at, kind }) => kind === "rollout" && at === started).map(({ subject }) => subject.replace("service ", ""));
     const alongside = [...new Set(others)].filter((other) => other !== name).slice(0, 10);
     const change = action === "undo" && [
-      h("p", `${name} goes back to version `, h("code", format.revision(back)), ". What was declared stays as it is, so correct that too."),
+      h("p", `${name} will roll back to revision `, h("code", format.revision(back)), ". The spec is not changed, so update it too."),
       units[back] && differences(units[status.revision], units[back]),
-      alongside.length > 0 && h("p", "The same change has upgraded services that do not go back with it: ", alongside.map((other, at) => [at > 0 && ", ", serviceLink(other)]))];
+      alongside.length > 0 && h("p", "These services were updated by the same apply and will not be rolled back: ", alongside.map((other, at) => [at > 0 && ", ", serviceLink(other)]))];
     if (change && !(await confirmed(label, change))) return;
     try {
       await call(`${servicePath(name)}/rollout`, { body: action });
@@ -84,10 +84,10 @@ export function rollout(signal, name, onChange) {
         now?.message && h("span.soft", now.message)),
       now?.state === "progressing" && [steps(now, update), bar(desired ? updated / desired : 1)],
       h("div.charts",
-        h("div.stack.tight", h("h3", `Version ${format.revision(revision)}`), facts(program.slice(0, 12).map(([path, value]) => [path, short(value)]))),
+        h("div.stack.tight", h("h3", `Revision ${format.revision(revision)}`), facts(program.slice(0, 12).map(([path, value]) => [path, short(value)]))),
         units[latest.back] && h("div.stack.tight", h("h3", `Changed since ${format.revision(back)}`), differences(units[back], units[revision]))));
-    fill(rollouts, table("Past rollouts", ["Started", "Version", "Outcome", "~Message"], past.rollouts.map(({ started, to, state, message }) =>
+    fill(rollouts, table("Rollout history", ["Started", "Revision", "Outcome", "~Message"], past.rollouts.map(({ started, to, state, message }) =>
       [h("time", format.time(started)), h("code", format.revision(to)), pill(state), message])));
   }
-  return [card("Version and rollout", buttons, h("div", result, body), h("details", h("summary", "Past rollouts"), rollouts)), show];
+  return [card("Revision and rollout", buttons, h("div", result, body), h("details", h("summary", "Rollout history"), rollouts)), show];
 }

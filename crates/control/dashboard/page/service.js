@@ -10,7 +10,7 @@ import { objectiveTable } from "./objectives.js";
 import { findingList, findings } from "./overview.js";
 import { rollout } from "./rollout.js";
 
-/** The most replicas that are listed. Those that are not healthy come first. */
+/** The maximum number ofreplicas that are listed. Those that are not healthy come first. */
 const REPLICAS = 50;
 
 function sloTiles(slos) {
@@ -18,8 +18,8 @@ function sloTiles(slos) {
   return tiles([
     ["Availability", known(slos.availability, format.percent), "in 24 hours"],
     slos.requests != null && ["Failed requests", known(slos.errors, format.percent), `of ${format.whole(slos.requests)} in 24 hours`],
-    slos.deadline && ["Answers in time", known(slos.in_time, format.percent), `within ${slos.deadline}`],
-    ["Time to start", known(slos.start_seconds, format.seconds), slos.starts ? `at most ${format.seconds(slos.slowest_start_seconds)}` : "no start"],
+    slos.deadline && ["Within deadline", known(slos.in_time, format.percent), `within ${slos.deadline}`],
+    ["Startup time", known(slos.start_seconds, format.seconds), slos.starts ? `at most ${format.seconds(slos.slowest_start_seconds)}` : "no starts"],
     ["Network jitter", known(slos.jitter_seconds, format.seconds), "of its nodes"],
   ]);
 }
@@ -33,16 +33,16 @@ function replicaTable({ name, replicas }, onExplain) {
     node && nodeLink(node),
     Object.entries(ports).map(([port, number]) => `${port} ${number}`).join(", "),
     restarts || "",
-    h("button", { onclick: () => onExplain(index), "aria-label": `Why? The place of replica ${index}` }, "Why?"),
+    h("button", { onclick: () => onExplain(index), "aria-label": `Why? Placement of replica ${index}` }, "Why?"),
   ]);
   return [
-    table("Replicas", ["Replica", "State", "~Version", "Node", "~Ports", "~Restarts", "Placement"], rows),
+    table("Replicas", ["Replica", "State", "~Revision", "Node", "~Ports", "~Restarts", "Placement"], rows),
     replicas.length > REPLICAS && h("p.soft", `and ${format.whole(replicas.length - REPLICAS)} more`),
   ];
 }
 
 export function servicePage(signal, name) {
-  const [head, figures, objectives, replicas, why] = [h("div.stack.tight", h("h1", name)), h("div.stack"), h("div.stack"), h("div.stack"), h("div.stack")];
+  const [head, stats, objectives, replicas, why] = [h("div.stack.tight", h("h1", name)), h("div.stack"), h("div.stack"), h("div.stack"), h("div.stack")];
   const [release, showRollout] = rollout(signal, name, () => reload());
   let [detail, problem, summary] = [];
   const explain = async (index) => {
@@ -52,7 +52,7 @@ export function servicePage(signal, name) {
   };
   const showHead = () => {
     const service = live.services.get(name);
-    if (!service) return fill(head, h("h1", name), h("p.soft", "The cluster has no such service."));
+    if (!service) return fill(head, h("h1", name), h("p.soft", "Service not found."));
     const found = [...findings(service), ...(problem ? [["warn", problem]] : [])];
     fill(head,
       h("div.row", h("h1", name), pill(service.healthy < service.desired ? "pending" : "healthy", `${service.healthy} of ${service.desired} healthy`)),
@@ -69,8 +69,8 @@ export function servicePage(signal, name) {
     if (live.isKnown && !live.services.has(name)) return;
     const [slos] = (await call(`slos?service=${name}`, { signal })).services;
     ({ problem } = slos);
-    fill(figures, sloTiles(slos));
-    fill(objectives, slos.objectives.length > 0 && card("Objectives", null, objectiveTable([slos])));
+    fill(stats, sloTiles(slos));
+    fill(objectives, slos.objectives.length > 0 && card("SLOs", null, objectiveTable([slos])));
     showHead();
   });
   watch(signal, () => {
@@ -79,7 +79,7 @@ export function servicePage(signal, name) {
   });
   const concerns = ({ subject }) => subject === `service ${name}` || subject.replace(/\/\d+$/, "") === name;
   return [
-    head, figures, release, logs(signal, name, () => detail?.status.replicas ?? []), history(signal, { service: name }, concerns),
+    head, stats, release, logs(signal, name, () => detail?.status.replicas ?? []), history(signal, { service: name }, concerns),
     objectives, card("Replicas", null, replicas, why),
   ];
 }

@@ -1,4 +1,4 @@
-// The example shop gets a faulty release, and a person finds and undoes it. Arguments: the dashboard's address, and the shop's.
+// The example shop gets a faulty release, and a user finds and undoes it. Arguments: the dashboard's address, and the shop's.
 
 import assert from "node:assert/strict";
 import { readFileSync } from "node:fs";
@@ -11,13 +11,13 @@ const page = await open(browser, [new URL(dashboard).origin]);
 
 await page.goto(dashboard);
 // The nodes share the disk of the machine that runs the test, which may be nearly full.
-await sees(page, /^All is well$|^The disk of /);
+await sees(page, /^No issues$|^The disk of /);
 await page.locator(".findings li", { hasNotText: /^The disk of / }).first().waitFor({ state: "hidden" });
 assert.ok(!page.url().includes("token"));
-await page.getByRole("img", { name: /^Cores in use/ }).waitFor();
+await page.getByRole("img", { name: /^CPU usage/ }).waitFor();
 await inspect(page);
 
-const visit = (path) => fetch(new URL(path, shop)).then((answer) => answer.status, () => 0);
+const visit = (path) => fetch(new URL(path, shop)).then((response) => response.status, () => 0);
 // One request at a time: at a fixed rate, requests would pile up on a busy machine until they time out.
 let shopping = true;
 const customer = (async () => {
@@ -32,9 +32,9 @@ await page.locator("[aria-current=step]", { hasText: "Hold" }).waitFor();
 await page.getByRole("button", { name: "Pause" }).click();
 await page.getByRole("button", { name: "Resume" }).waitFor();
 await inspect(page);
-await card(page, "Version and rollout").screenshot({ path: file("rollout") });
+await card(page, "Revision and rollout").screenshot({ path: file("rollout") });
 await page.getByRole("button", { name: "Resume" }).click();
-await card(page, "Version and rollout").locator(".pill:visible", { hasText: "done" }).waitFor();
+await card(page, "Revision and rollout").locator(".pill:visible", { hasText: "done" }).waitFor();
 
 // The first page names the service, and its page has the reason, the version and the way back.
 await page.getByRole("link", { name: "Overview" }).click();
@@ -45,23 +45,23 @@ await picture(page, "phone", PHONE, "dark");
 await finding.getByRole("link").focus();
 await page.keyboard.press("Enter");
 await page.getByLabel("Only errors").check();
-await sees(card(page, "Log"), "table orders has no column named status");
-await sees(card(page, "Version and rollout"), "1 → faulty");
-await page.getByRole("button", { name: "The place of replica 0" }).click();
+await sees(card(page, "Logs"), "table orders has no column named status");
+await sees(card(page, "Revision and rollout"), "1 → faulty");
+await page.getByRole("button", { name: "Placement of replica 0" }).click();
 await sees(card(page, "Replicas"), "prefer zone=a");
 await page.getByRole("img", { name: /^Requests/ }).waitFor();
 await inspect(page);
 await picture(page, "service", DESKTOP, "dark");
-await page.getByRole("button", { name: "Undo this upgrade" }).click();
+await page.getByRole("button", { name: "Roll back" }).click();
 await sees(page.getByRole("dialog"), "faulty → 1");
 await sees(page.getByRole("dialog"), "batch/worker");
-await page.getByRole("dialog").getByRole("button", { name: "Undo this upgrade" }).click();
-await card(page, "Version and rollout").locator(".pill:visible", { hasText: "rolled back" }).waitFor();
+await page.getByRole("dialog").getByRole("button", { name: "Roll back" }).click();
+await card(page, "Revision and rollout").locator(".pill:visible", { hasText: "rolled back" }).waitFor();
 assert.equal(await visit("/order/ice"), 200);
 shopping = false;
 await customer;
 
-for (const [link, text] of [["Objectives", "checkout"], ["Activity", "undone"]]) {
+for (const [link, text] of [["SLOs", "checkout"], ["Activity", "undone"]]) {
   await page.getByRole("link", { name: link }).click();
   await sees(page, text);
   await inspect(page);
@@ -70,7 +70,7 @@ await page.goto(`${new URL(dashboard).origin}/#/node/back-1`);
 await sees(card(page, "Replicas"), "monitor");
 await inspect(page);
 
-// A dropped file shows its mistakes, or its plan.
+// A dropped file shows its errors, or its plan.
 const drop = async (change) => {
   const files = { "icefield.star": change(readFileSync("shop/icefield.star", "utf8")), "lib.star": readFileSync("shop/lib.star", "utf8") };
   await page.evaluate((texts) => {
@@ -82,7 +82,7 @@ const drop = async (change) => {
 await drop((text) => text.replace("priority = -10", "priorty = -10"));
 await sees(page, 'did you mean "priority"');
 await drop((text) => text.replace('"workers", default = 2', '"workers", default = 3'));
-await sees(card(page, "What would change"), "replicas: 2 → 3");
+await sees(card(page, "Planned changes"), "replicas: 2 → 3");
 await inspect(page);
 await picture(page, "plan");
 await page.getByRole("button", { name: "Apply this plan" }).click();
@@ -94,11 +94,11 @@ let streams = 0;
 page.on("request", (request) => request.url().endsWith("/v1/live") && streams++);
 await page.context().setOffline(true);
 await page.evaluate(() => { const now = Date.now; Date.now = () => now() + 86_400_000 + performance.now() * 1000; });
-await sees(page, "The connection is lost");
+await sees(page, "Connection lost");
 await icefield("service", "scale", "web", "1", "--no-wait");
 await page.evaluate(() => { const day = 86_400_000; Date.now = () => new Date().getTime() + day; });
 await page.context().setOffline(false);
 await card(page, "Services").getByRole("row").filter({ hasText: /^web1\/1/ }).waitFor();
-await page.getByText("The connection is lost").waitFor({ state: "hidden" });
+await page.getByText("Connection lost").waitFor({ state: "hidden" });
 assert.ok(streams > 0);
 await browser.close();

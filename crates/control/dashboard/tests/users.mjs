@@ -36,8 +36,8 @@ async function logInAs(account) {
   await page.getByRole("button", { name: "Log in with 127.0.0.1" }).click();
   await signIn(page, account);
 }
-/** Forgets the refusals that the browser has rightly reported. */
-const expectRefusals = () => assert.ok(page.problems.splice(0).every((problem) => /status of 40[13]|favicon/.test(problem)));
+/** Discards the expected 401 and 403 errors that the browser logged. */
+const expectDenials = () => assert.ok(page.problems.splice(0).every((problem) => /status of 40[13]|favicon/.test(problem)));
 
 await page.goto(server);
 await page.getByRole("button", { name: "Log in with 127.0.0.1" }).waitFor();
@@ -47,8 +47,8 @@ await page.getByRole("alert").waitFor();
 await logInAs("mallory");
 await sees(page, "no role binding matches");
 await page.goto(`${server}/?code=once&state=forged`);
-await sees(page, "this login was not begun here");
-expectRefusals();
+await sees(page, "invalid state: this login was not started in this tab");
+expectDenials();
 
 await logIn(viewer);
 await sees(card(page, "Events"), SCRIPT);
@@ -57,10 +57,10 @@ await page.keyboard.press("ArrowRight");
 await sees(card(page, "Fleet"), "n1 is ready");
 await inspect(page);
 await page.goto(`${server}/#/service/web`);
-await sees(card(page, "Log"), SCRIPT);
-await sees(card(page, "Version and rollout"), SCRIPT);
+await sees(card(page, "Logs"), SCRIPT);
+await sees(card(page, "Revision and rollout"), SCRIPT);
 await page.locator("[aria-current=step]", { hasText: "Hold" }).waitFor();
-assert.equal(await page.getByRole("button", { name: /Promote|Undo|Pause/ }).count() + await page.getByRole("link", { name: "Plan" }).count(), 0);
+assert.equal(await page.getByRole("button", { name: /Promote|Roll back|Pause/ }).count() + await page.getByRole("link", { name: "Plan" }).count(), 0);
 assert.ok(await page.evaluate((markup) => { try { document.body.innerHTML = markup; } catch { return true; } }, SCRIPT), "the policy forbids markup");
 page.problems.length = 0;
 await icefield("auth", "token", "revoke", "vera");
@@ -69,9 +69,9 @@ await page.getByRole("heading", { name: "Log in" }).waitFor();
 await logInAs("anna");
 await page.getByRole("button", { name: "Promote" }).waitFor();
 await page.getByRole("button", { name: "Promote" }).click();
-await card(page, "Version and rollout").locator(".pill:visible", { hasText: "done" }).waitFor();
+await card(page, "Revision and rollout").locator(".pill:visible", { hasText: "done" }).waitFor();
 await page.getByRole("link", { name: "Activity" }).click();
-await sees(card(page, "Who did what"), "user sso-anna-");
+await sees(card(page, "Changes by user"), "user sso-anna-");
 const audit = await icefield("cluster", "audit", "-n", "100");
 assert.match(audit, /sso-anna-.*logged in as deployer[^]*sso-anna-.*rollout/);
 assert.ok(!page.problems.some((problem) => !problem.startsWith("Failed to load")), page.problems.join("\n"));
