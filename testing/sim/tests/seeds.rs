@@ -130,23 +130,23 @@ mod platforms {
     }
 
     #[test]
-    fn disks_that_sync_nothing_are_found_out() {
+    fn disks_that_sync_nothing_are_detected() {
         // The first broken invariant depends on the lost data.
         breaks(Setup { honest_disks: false, ..Setup::default() }, "");
     }
 
     #[test]
-    fn servers_that_read_without_asking_whether_they_still_lead_are_found_out() {
+    fn reads_without_a_leadership_check_are_detected() {
         breaks(Setup { confirmed_reads: false, ..Setup::default() }, "reads are linearizable");
     }
 
     #[test]
-    fn servers_that_promise_longer_leases_than_they_wait_for_are_found_out() {
+    fn servers_that_promise_longer_leases_than_they_wait_for_are_detected() {
         breaks(Setup { kept_promises: false, ..Setup::default() }, "one holder of a singleton's lease");
     }
 
     #[test]
-    fn agents_that_say_too_early_that_all_is_well_are_found_out() {
+    fn premature_health_reports_are_detected() {
         breaks(
             Setup { honest_agents: false, ..Setup::default() },
             "base rollouts respect max_unavailable",
@@ -154,12 +154,12 @@ mod platforms {
     }
 
     #[test]
-    fn agents_that_never_learn_of_other_servers_are_found_out() {
+    fn agents_that_never_learn_of_other_servers_are_detected() {
         breaks(Setup { learning_agents: false, ..Setup::default() }, "no agent loses the cluster");
     }
 
     #[test]
-    fn servers_that_believe_their_own_old_list_alone_are_found_out() {
+    fn servers_that_believe_their_own_old_list_alone_are_detected() {
         breaks(Setup { learning_servers: false, ..Setup::default() }, "every joined server eventually becomes a voter");
     }
 }

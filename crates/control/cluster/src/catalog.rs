@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_knows_some_is_told_the_rest() {
+    fn clients_receive_only_the_delta() {
         let shop = name("shop");
         let mut catalog = EndpointCatalog::new(3);
         assert!(catalog.update(Some(&shop), list(&[("api", 2), ("web", 1)]), time(100)));
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn the_count_of_another_leader_means_nothing() {
+    fn an_index_from_another_leader_is_ignored() {
         let mut catalog = EndpointCatalog::new(4);
         catalog.update(None, list(&[("web", 1)]), time(100));
         for mark in [EndpointCursor { epoch: 3, index: 100 }, EndpointCursor { epoch: 4, index: 101 }] {
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_gone_is_not_remembered_for_ever() {
+    fn tombstones_are_bounded() {
         let mut catalog = EndpointCatalog::new(1);
         let early = (0..EndpointCatalog::MAX_TOMBSTONES + 5).map(|n| (format!("job-{n}"), 0)).collect::<Vec<_>>();
         let early: Vec<(&str, u32)> = early.iter().map(|(name, count)| (name.as_str(), *count)).collect();

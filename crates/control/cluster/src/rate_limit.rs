@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn each_has_its_own_and_who_has_been_quiet_is_forgotten() {
+    fn limits_are_per_key_and_idle_keys_are_dropped() {
         let mut limits = RateLimits::new(Rate { burst: 1, refill: Millis::new(1_000) });
         assert_eq!(["a", "a", "b"].map(|key| limits.take(&key, time(0))), [true, false, true]);
         assert!(limits.take(&"c", time(1_000)));

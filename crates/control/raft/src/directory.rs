@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_format_and_junk_are_refused() {
+    fn a_newer_format_and_junk_are_rejected() {
         let home = tempfile::tempdir().unwrap();
         let disk = disk(&home);
         let group = form(&["a", "b"]);
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_of_a_development_build_is_refused_whatever_its_number() {
+    fn a_directory_of_a_development_build_is_rejected_whatever_its_number() {
         let home = tempfile::tempdir().unwrap();
         check_format(home.path()).unwrap();
         for format in 1..=3 {

@@ -117,7 +117,7 @@ async fn a_leader_that_is_cut_off_is_replaced_within_a_second() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn followers_that_answer_after_three_heartbeats_still_commit_and_keep_their_leader() {
+async fn followers_that_respond_after_three_heartbeats_still_commit_and_keep_their_leader() {
     let three = Three::start().await;
     let before = three.leader_of("a");
     three.delay("a", Timings::default().heartbeat * 3);

@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn whole_messages_are_read_and_others_refused() {
+    fn whole_messages_are_read_and_others_rejected() {
         for (which, body) in MESSAGES.iter().enumerate() {
             assert!(is_read(which, body), "{}", String::from_utf8_lossy(body));
             assert!((0..body.len()).all(|length| !is_read(which, &body[..length])), "{which}");

@@ -200,7 +200,7 @@ mod tests {
     use icefield_api::StateVersion;
 
     #[test]
-    fn a_damaged_snapshot_is_refused() {
+    fn a_damaged_snapshot_is_rejected() {
         let state = State { version: StateVersion::new(7), ..State::default() };
         let position = Position { commands: 9, ..Position::default() };
         let bytes = encode(&position, &state).unwrap();
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_of_another_format_is_refused() {
+    fn a_snapshot_of_another_format_is_rejected() {
         let error = |header: &str| decode(format!("{header}\n\n{{}}").as_bytes()).unwrap_err().to_string();
         assert!(error(r#"{"format":1}"#).contains("before the first release"));
         assert!(error(r#"{"format":5}"#).contains("before the first release"));

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn sees_a_write_that_is_gone_or_came_too_early() {
+    fn detects_a_write_that_is_gone_or_came_too_early() {
         let mut acknowledged = Acknowledged::default();
         acknowledged.spec(version(1), version(2), spec(1)).unwrap();
         acknowledged.spec(version(2), version(5), spec(2)).unwrap();

@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sees_a_difference_at_the_same_version_alone() {
+    fn detects_a_difference_at_the_same_version_alone() {
         let state = |version, last_event| {
             Arc::new(State { version: StateVersion::new(version), last_event, ..State::default() })
         };

@@ -192,7 +192,7 @@ mod tests {
     use crate::declare::{SpecVariant, node_name};
 
     #[test]
-    fn sees_a_replica_that_was_taken_down_though_it_was_needed() {
+    fn detects_a_replica_that_was_taken_down_though_it_was_needed() {
         let spec = SpecVariant::first().spec(3);
         let mut state = State::default();
         let apply = |state: &mut State, command| {

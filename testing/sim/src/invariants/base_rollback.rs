@@ -66,7 +66,7 @@ mod tests {
     use crate::invariants::sample::Fleet;
 
     #[test]
-    fn sees_a_way_to_somewhere_else_and_a_node_that_was_left_behind() {
+    fn detects_a_wrong_rollback_target_and_a_skipped_node() {
         let mut fleet = Fleet::of(1);
         fleet.ask(&[0]);
         fleet.prove(0);

@@ -69,7 +69,7 @@ mod tests {
     use crate::invariants::sample::Fleet;
 
     #[test]
-    fn sees_a_second_one_and_one_that_has_not_proved_itself() {
+    fn detects_an_extra_canary_and_an_unready_one() {
         let mut fleet = Fleet::of(5);
         let mut canaries = Canaries::default();
         assert_eq!(canaries.check(&fleet.state), Ok(()));

@@ -22,7 +22,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sees_an_agent_that_hears_of_nobody() {
+    fn detects_an_agent_without_leader_contact() {
         let heard = |last| [(Name::new("n1").unwrap(), 900), (Name::new("n2").unwrap(), last)];
         assert_eq!(check(&heard(800), 1_800), Ok(()));
         assert!(check(&heard(799), 1_800).is_err());

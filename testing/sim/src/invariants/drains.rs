@@ -69,7 +69,7 @@ mod tests {
     use crate::invariants::sample::Fleet;
 
     #[test]
-    fn sees_two_that_leave_at_once() {
+    fn detects_two_that_leave_at_once() {
         let verdict = |moved: usize| {
             let mut fleet = Fleet::of(5);
             let web: ServiceName = "web".parse().unwrap();

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sees_a_job_that_runs_twice_at_once() {
+    fn detects_a_job_that_runs_twice_at_once() {
         let name = |text: &str| Name::new(text).unwrap();
         let on = |node: &str, replica: &str| (name(node), replica.parse::<ReplicaId>().unwrap());
         let check = |running: &[(Name, ReplicaId)]| check_running(running, &State::default());

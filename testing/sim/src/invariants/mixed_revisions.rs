@@ -42,7 +42,7 @@ mod tests {
     use crate::invariants::sample::Fleet;
 
     #[test]
-    fn sees_a_replica_of_another_revision() {
+    fn detects_a_replica_of_another_revision() {
         let mut fleet = Fleet::of(3);
         let web: ServiceName = "web".parse().unwrap();
         let revision = fleet.state.spec.as_ref().unwrap().services["web"].revision();

@@ -68,7 +68,7 @@ mod tests {
     use crate::declare::SpecVariant;
 
     #[test]
-    fn sees_a_read_of_the_past_and_one_of_the_future() {
+    fn detects_a_read_of_the_past_and_one_of_the_future() {
         let spec = |number| {
             let mut variant = SpecVariant::first();
             variant.settle(number, 3);

@@ -24,7 +24,7 @@ mod tests {
     use crate::invariants::sample::Fleet;
 
     #[test]
-    fn sees_a_replica_that_was_there() {
+    fn detects_a_replica_that_was_there() {
         let mut fleet = Fleet::of(2);
         let running = ["web/0".parse::<ReplicaId>().unwrap()];
         let node = fleet.node(0);

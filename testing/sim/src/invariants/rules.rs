@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn sees_each_rule_that_is_broken() {
+    fn detects_each_rule_that_is_broken() {
         assert_eq!(check(&State::default()), Ok(()));
         assert_eq!(check(&placed(&[("web", 0, 0), ("web", 1, 1), ("api", 0, 0)])), Ok(()));
         let broken = |replicas: &[_]| check(&placed(replicas)).unwrap_err();

@@ -43,7 +43,7 @@ mod tests {
     }
 
     #[test]
-    fn sees_a_secret_that_does_not_arrive() {
+    fn detects_a_secret_that_does_not_arrive() {
         use icefield_api::Capacity;
         use icefield_cluster::state::{KeyRecord, SecretStep};
         use icefield_cluster::{Applied, Command};

@@ -42,7 +42,7 @@ mod tests {
     use crate::declare::SpecVariant;
 
     #[test]
-    fn sees_a_way_to_somewhere_else() {
+    fn detects_a_wrong_rollback_target() {
         let mut state = State::default();
         let spec = Box::new(SpecVariant::first().spec(3));
         assert!(matches!(

@@ -48,7 +48,7 @@ mod tests {
     use crate::declare::SpecVariant;
 
     #[test]
-    fn sees_one_too_many_and_one_that_is_both() {
+    fn detects_one_too_many_and_one_that_is_both() {
         let mut state = State::default();
         let spec = Box::new(SpecVariant::first().spec(3));
         assert!(matches!(

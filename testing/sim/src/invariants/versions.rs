@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn sees_a_version_that_is_not_taken_up_and_a_job_that_is_done_again() {
+    fn detects_an_unapplied_secret_version_and_a_rerun_job() {
         let mut fleet = fleet();
         let mut versions = Versions::default();
         assert_eq!(versions.check(&Arc::new(fleet.state.clone())), Ok(()));
@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn sees_a_replica_with_an_older_value() {
+    fn detects_a_replica_with_an_older_value() {
         let mut fleet = fleet();
         set(&mut fleet, "api-key", "new");
         let check = |values: &[(u64, &str)]| {

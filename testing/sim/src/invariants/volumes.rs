@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sees_a_replica_that_goes_on_with_an_older_copy() {
+    fn detects_a_replica_that_continues_with_an_older_copy() {
         let replica = "store/0".parse().unwrap();
         let mut writes = Writes::default();
         let mut write = |node: &str, before| writes.write(&replica, &Name::new(node).unwrap(), before);

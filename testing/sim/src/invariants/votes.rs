@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sees_who_has_no_vote_has_moved_or_is_gone() {
+    fn detects_non_voters_stale_urls_and_removed_servers() {
         let seat =
             |name: &str, votes| MemberInfo { number: 1, member: Member::new(name, format!("http://{name}")), votes };
         let members = |names: &[&str]| names.iter().map(|name| ((*name).into(), format!("http://{name}"))).collect();

@@ -60,7 +60,7 @@ mod tests {
     use crate::invariants::sample::Fleet;
 
     #[test]
-    fn sees_one_too_many_and_one_of_another_zone() {
+    fn detects_one_too_many_and_one_of_another_zone() {
         let fleet = Fleet::of(5);
         let check = |waves: &mut Waves, nodes: &[usize], silence| {
             let systems: Vec<_> = nodes.iter().map(|at| (fleet.node(*at), fleet.changing(*at), silence)).collect();

@@ -65,7 +65,7 @@ mod tests {
     use crate::invariants::sample::Fleet;
 
     #[test]
-    fn sees_a_zone_that_is_passed_over() {
+    fn detects_a_zone_that_is_skipped() {
         let verdict = |at: usize, known: u64| {
             let mut fleet = Fleet::of(5);
             let contact: BTreeMap<Name, u64> = (0..5).map(|at| (fleet.node(at), known)).collect();

@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_keeps_away_those_of_its_authors_namespaces_alone() {
+    fn anti_affinity_is_limited_to_the_authors_namespaces() {
         let shop = BTreeSet::from([name("shop")]);
         let sample = Sample::with(&["n1"], &declared(&["log"]));
         let found = |anti_affinity: &[&str]| violations(&sample.state, &declared(anti_affinity), &shop);
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_attracts_those_of_its_authors_namespaces_alone() {
+    fn affinity_is_limited_to_the_authors_namespaces() {
         let sample = Sample::with(&["n1"], &declared(&[]));
         let mut spec = declared(&[]);
         let traffic = ["shop/api", "bank/vault"].map(|other| (other.parse().unwrap(), Bytes::new(1)));

@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn says_which_role_is_needed_and_whether_it_is_known_who_asks() {
+    fn denial_names_the_required_role_and_the_caller() {
         let denied = allows(&user(Role::Viewer, &[]), Access::Admin, None).unwrap_err();
         assert_eq!(denied.code, ErrorCode::Forbidden);
         assert_eq!(denied.message, "permission denied: restricted to the role admin, but anna has the role viewer");
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_only_itself() {
+    fn a_node_cannot_act_as_another() {
         let node = Caller::Node(name("n1"));
         assert!(allows(&node, Access::Node, Some("n1")).is_ok());
         for other in [None, Some("n2"), Some("n%31"), Some("")] {

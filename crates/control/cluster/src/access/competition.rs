@@ -132,7 +132,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, max_global_rejects: 100_000, ..ProptestConfig::default() })]
 
     #[test]
-    fn others_lose_nothing_but_room(
+    fn others_lose_nothing_but_capacity(
         before in services(&NAMESPACES),
         own in services(&NAMESPACES[..1]),
         any in prop::option::weighted(0.1, services(&NAMESPACES)),

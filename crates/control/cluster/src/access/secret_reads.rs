@@ -77,7 +77,7 @@ mod tests {
     use crate::state::sample::{name, time};
 
     #[test]
-    fn only_new_versions_and_new_addresses_are_news() {
+    fn only_new_versions_and_addresses_are_audited() {
         let mut reads = SecretReads::default();
         let mut read = |from: &str, versions: &[u64], now| {
             let news = reads.read(&name("n1"), from, versions.iter().copied().map(SecretVersion::new).collect(), now);

@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_hides_the_refusals_of_others() {
+    fn one_caller_cannot_suppress_the_denials_of_others() {
         let mut throttle = RejectionThrottle::default();
         let through = (0..1_000).filter(|at| throttle.admit("anonymous", &format!("o{}", at % 50), time(1_000)).is_some());
         assert_eq!(through.count(), 20);

@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_reached_at_itself_alone() {
+    fn a_node_can_only_advertise_its_own_address() {
         let own = "https://10.0.0.3:7800";
         assert_eq!(checked(own, "10.0.0.3", "10.9.9.9").unwrap().api.unwrap().to_string(), own);
         assert!(checked(own, "n3.example", "10.0.0.3").unwrap().api.is_some());

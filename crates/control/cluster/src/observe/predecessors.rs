@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_agent_that_came_last_is_listened_to() {
+    fn only_the_newest_agent_is_accepted() {
         let mut seen = Observations::new(time(0));
         let n1 = name("n1");
         seen.heartbeat(&n1, beat(5, "a"), time(100));

@@ -49,7 +49,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_rush_needs_many_nodes_and_ends_after_a_pause_or_five_minutes() {
+    fn a_reconnect_storm_needs_many_nodes_and_ends_after_a_lull_or_five_minutes() {
         let mut returns = ReconnectRate::default();
         let at = |seconds: u64| Timestamp::from_millis(1_000_000 + seconds * 1_000);
         returns.add(499, 50_000, at(0));

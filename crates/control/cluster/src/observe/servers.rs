@@ -120,7 +120,7 @@ mod tests {
     use crate::state::sample::{name, time};
 
     #[test]
-    fn a_server_is_silent_once_it_was_asked_in_vain_for_a_while() {
+    fn a_server_is_unreachable_after_several_missed_probes() {
         let mut seen = Observations::new(time(0));
         let mut ask = |answers: bool, now| {
             let presence = ServerPresence { supports: ClusterVersion::FIRST, disk: None };

@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn tells_of_failures_and_recoveries_only() {
+    fn reports_only_failures_and_recoveries() {
         use ReplicaState::{Failed, Healthy, Running, Starting, Unhealthy};
         let cases = [
             (Starting, Healthy, 0, None, None),
@@ -75,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn another_revision_is_another_life() {
+    fn a_new_revision_is_not_a_transition() {
         let mut after = report(ReplicaState::Failed, 0, None);
         after.revision = revision("b");
         assert_eq!(describe(&name("n1"), &report(ReplicaState::Healthy, 0, None), &after), None);

@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_is_told_of_once_whoever_leads() {
+    fn an_unreachable_server_is_reported_once_across_leaders() {
         let mut case = Case::new();
         case.pass(true, true);
         (0..9).for_each(|_| case.pass(true, false));
@@ -162,14 +162,14 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_recorded_without_a_majority() {
+    fn nothing_is_recorded_without_quorum() {
         let mut case = Case::new();
         (0..9).for_each(|_| case.pass(false, false));
         assert_eq!((case.seen.node_conditions().all().len(), case.messages("server s3").len()), (2, 0));
     }
 
     #[test]
-    fn a_node_that_flaps_is_told_of_a_few_times_only() {
+    fn events_of_a_flapping_node_are_rate_limited() {
         let mut case = Case::new();
         for turn in 0..200 {
             case.full("n1", (turn % 2 == 0).then_some(1));
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_on_a_full_disk_goes_elsewhere() {
+    fn replicas_pending_on_a_full_disk_are_rescheduled() {
         let mut case = Case::new();
         case.full("n1", None);
         case.full("n2", None);
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_nobody_renewed_is_told_of_a_week_before_its_end() {
+    fn an_unrenewed_certificate_is_reported_a_week_before_expiry() {
         const DAY: u64 = 24 * 3_600_000;
         let mut case = Case::new();
         let fingerprint =

@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_lease_bears_a_stall_on_top_of_the_usual_delay() {
+    fn a_lease_tolerates_a_stall_on_top_of_the_usual_delay() {
         let config = Config::default();
         let leases =
             [0, 500, 750, 1_000, 1_500, 60_000].map(|gap| config.lease_for(config.heartbeat, Millis::new(gap)).get());

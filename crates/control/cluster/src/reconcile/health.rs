@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_usual_in_the_fleet_goes_for_each() {
+    fn the_fleets_typical_gap_applies_to_each_node() {
         let mut case = Case::new(&NODES);
         case.pass(1_500, &NODES[4..]);
         case.pass(500, &NODES);
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn held_nodes_are_let_go_a_few_at_a_time() {
+    fn held_nodes_are_declared_lost_in_batches() {
         let mut case = Case::new(&NODES);
         case.pass(5_000, &NODES[5..]);
         assert_eq!((case.lost(), case.held()), (vec![], NODES[..5].to_vec()));
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hold_is_told_of_when_it_begins_and_when_it_ends() {
+    fn a_failover_hold_emits_start_and_end_events() {
         let mut case = Case::new(&NODES);
         case.pass(5_000, &NODES[3..]);
         case.pass(1_000, &NODES);
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_that_ends_is_gone_at_once() {
+    fn a_node_is_lost_as_soon_as_its_agent_shuts_down() {
         let mut case = Case::new(&NODES);
         for node in ["n1", "n2", "n3"] {
             let output = icefield_api::Heartbeat { leaving: true, ..heartbeat(vec![]) };
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_that_another_one_follows_has_time_for_that() {
+    fn an_agent_handover_has_a_grace_period() {
         let mut case = Case::new(&NODES);
         let pause = |case: &mut Case, node: &str| {
             let output = icefield_api::Heartbeat { returning: true, ..heartbeat(vec![]) };

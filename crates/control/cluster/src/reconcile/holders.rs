@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_holder_that_says_so_has_given_it_up() {
+    fn a_singleton_is_released_when_its_holder_reports_it_stopped() {
         let mut sample = removed();
         let mut seen = Observations::new(time(0));
         assert_eq!(hear(&sample, &mut seen, 0, true, time(10_000)), Some(Millis::new(2_000)));
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_holder_has_given_it_up_when_all_that_was_promised_is_over() {
+    fn an_unreachable_holder_is_released_when_all_its_leases_expire() {
         let mut sample = removed();
         let mut seen = Observations::new(time(0));
         hear(&sample, &mut seen, 0, true, time(10_000));
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_with_another_directory_neither_gets_nor_gives_up_what_the_one_before_may_still_run() {
+    fn an_agent_with_a_new_data_directory_neither_acquires_nor_releases_its_predecessors_singletons() {
         let mut sample = removed();
         let mut seen = Observations::new(time(0));
         let hear = |sample: &Sample, seen: &mut Observations, agent: u64, now| {
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_promised_is_never_longer_than_what_is_waited_for() {
+    fn a_granted_lease_never_exceeds_the_fencing_wait() {
         let sample = removed();
         let mut seen = Observations::new(time(0));
         let config = Config::default();
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_singleton_is_taken_away_before_it_is_given() {
+    fn a_singleton_is_removed_before_it_is_placed_elsewhere() {
         let mut sample = removed();
         let to = crate::state::sample::assignment("n2", "a");
         let kinds = |state: &State, kind| {

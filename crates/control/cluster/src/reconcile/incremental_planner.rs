@@ -209,9 +209,9 @@ impl IncrementalPlanner {
         has_spec && self.version.is_some_and(|own| own >= state.basis || state.placed.changed_since(own).is_some())
     }
 
-    /// Returns the room on a node, as of the last decision; see [`Engine::free_capacity_on`].
+    /// Returns the room on a node, as of the last decision; see [`Engine::free_capacity`].
     pub(super) fn free_capacity_on(&mut self, node: &Name) -> Size {
-        self.engine.free_capacity_on(node)
+        self.engine.free_capacity(node)
     }
 
     /// Returns the nodes that a replica could move to, as of the last decision; see [`Engine::equally_good_nodes`].
@@ -219,9 +219,9 @@ impl IncrementalPlanner {
         self.engine.equally_good_nodes(replica)
     }
 
-    /// Returns the room in a quota, as of the last decision; see [`Engine::free_quota_in`].
+    /// Returns the room in a quota, as of the last decision; see [`Engine::remaining_quota`].
     pub(super) fn free_quota_in(&mut self, namespace: &Name) -> Option<(Name, Size)> {
-        self.engine.free_quota_in(namespace)
+        self.engine.remaining_quota(namespace)
     }
 
     /// Returns the replicas that the services are to have, as of the last decision.

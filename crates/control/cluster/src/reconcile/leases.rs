@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lost_node_returns_when_it_is_heard_and_not_when_the_leader_changes() {
+    fn a_lost_node_returns_on_a_heartbeat_but_not_on_a_leader_change() {
         let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[]));
         sample.done(Command::Lease { at: time(0), node: name("n1"), lost: true, reason: String::new() });
         let mut seen = Observations::new(time(9_000));

@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_on_a_lost_node_leaves_it_and_what_is_on_a_draining_one_waits_for_its_turn() {
+    fn replicas_leave_a_lost_node_at_once_and_a_draining_node_gradually() {
         let mut sample = Sample::with(&["n1", "n2"], &spec(&["n1", "n2"], &[("web", "a", 1)]));
         sample.place("web/0", "n1");
         let node: icefield_spec::Name = name("n1");

@@ -109,7 +109,7 @@ mod tests {
     use crate::state::sample::{Sample, name, replica, spec, time};
 
     #[test]
-    fn what_was_seen_to_serve_but_once_has_not_proved_itself() {
+    fn a_single_healthy_report_is_not_enough_for_readiness() {
         let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[("web", "a", 1)]));
         sample.place("web/0", "n1");
         let health = |seen: &Observations, now| {
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn what_did_not_serve_a_while_ago_may_serve_by_now() {
+    fn a_stale_unhealthy_report_is_inconclusive() {
         let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[("web", "a", 1)]));
         sample.place("web/0", "n1");
         let mut seen = Observations::new(time(0));

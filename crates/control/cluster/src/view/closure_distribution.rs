@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn those_that_have_it_are_asked_first_and_those_of_the_own_zone_before_others() {
+    fn peers_with_the_closure_come_first_starting_with_the_same_zone() {
         let distribution = distribution(&[("a", 9, 2), ("b", 3, 0)]);
         for (node, (zone, _)) in &distribution.place {
             let above = distribution.peers_for(node);

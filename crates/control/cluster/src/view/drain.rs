@@ -85,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_push_off_others_stays() {
+    fn a_replica_that_would_preempt_others_stays() {
         let mut declared = spec(&NODES, &[("web", "web", 1), ("api", "api", 1)]);
         for (service, cpu, priority) in [("web", "3", 10), ("api", "3", 0)] {
             let service = declared.services.get_mut(service).unwrap();

@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn are_of_the_replicas_that_serve() {
+    fn endpoints_list_the_serving_replicas() {
         let mut sample = Sample::with(&["n1", "n2"], &spec(&["n1", "n2"], &[("web", "a", 3)]));
         for (text, node) in [("web/0", "n1"), ("web/1", "n1"), ("web/2", "n2")] {
             sample.place(text, node);
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn an_agent_is_told_what_it_does_not_know() {
+    fn an_agent_receives_only_changed_endpoints() {
         let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[("web", "a", 1)]));
         sample.place("web/0", "n1");
         let seen = Observations::new(time(0));

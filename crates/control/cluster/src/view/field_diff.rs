@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn tells_old_and_new_values_by_entry() {
+    fn shows_old_and_new_values_by_entry() {
         assert_eq!(old_and_new(|_| {}), ["", ""]);
         assert_eq!(old_and_new(|service| service.replicas = 3)[0], "replicas 2 → 3");
         assert_eq!(old_and_new(|service| service.unit = crate::state::sample::unit("b"))[0], "run serve a → serve b");
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn texts_are_told_by_the_lines_that_differ() {
+    fn multiline_strings_show_only_changed_lines() {
         let file = |port: u32| Value::from(format!("server {{\n  listen {port};\n  root /srv;\n}}\n"));
         let change = change("files.nginx.conf", Some(&file(80)), Some(&file(81)));
         assert_eq!(change.lines, ["-   listen 80;", "+   listen 81;"]);

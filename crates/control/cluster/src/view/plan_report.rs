@@ -38,7 +38,7 @@ pub fn plan_report(state: &State, spec: &ResolvedSpec) -> PlanReport {
     // A pending attempt of a job is a condition of its own, and no reason to refuse a spec.
     solution
         .unplaced
-        .retain(|unplaced| !state.is_in_canary_phase(&unplaced.replica) && !next.is_job(&unplaced.replica.service));
+        .retain(|unplaced| !state.is_tentative_replica(&unplaced.replica) && !next.is_job(&unplaced.replica.service));
     let mut report = report(declared, moved, &placement, &solution.unplaced);
     let applied_spec = state.history.back().map(|entry| entry.revision);
     report.basis = Some(PlanBasis { spec: applied_spec, plan: Some(report.hash()), event: state.last_event });
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn tells_what_changes_and_what_it_leads_to() {
+    fn lists_changes_and_their_effects() {
         let sample = settled();
         let mut next = spec(&["n1", "n2", "n3"], &[("web", "b", 3), ("api", "a", 1)]);
         let web = next.services.get_mut("web").unwrap();
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn the_spec_in_force_changes_nothing() {
+    fn the_applied_spec_changes_nothing() {
         let mut sample = settled();
         sample.done(Command::Lease { at: time(0), node: name("n2"), lost: true, reason: String::new() });
         let report =

@@ -45,7 +45,7 @@ mod tests {
     use crate::state::sample::{Sample, name, spec, time};
 
     #[test]
-    fn nothing_is_said_of_what_only_the_leader_sees() {
+    fn leader_only_fields_are_unknown() {
         let mut sample = Sample::with(&["n1", "n2"], &spec(&["n1", "n2"], &[("web", "a", 3)]));
         sample.place("web/0", "n1");
         sample.place("web/1", "n2");

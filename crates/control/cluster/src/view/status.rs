@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_true_before_the_first_apply() {
+    fn status_is_empty_before_the_first_apply() {
         let sample = Sample::default();
         let status = look(&sample, &Observations::new(time(7)));
         assert_eq!((status.index, status.cluster, status.revision), (7, None, None));

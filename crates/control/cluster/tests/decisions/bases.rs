@@ -92,7 +92,7 @@ fn one_node_first_and_then_zone_by_zone() {
 }
 
 #[test]
-fn a_node_that_goes_back_has_all_go_back() {
+fn one_node_rolling_back_rolls_back_the_base() {
     let mut world = settled(4, "v1");
     let generations: Vec<GenerationNumber> = world.state.nodes.values().map(|record| record.generation).collect();
     world.apply(&fleet(4, "bad", update()));
@@ -111,7 +111,7 @@ fn a_node_that_goes_back_has_all_go_back() {
 }
 
 #[test]
-fn a_leader_whose_clock_is_ahead_gives_nodes_their_time_anew() {
+fn a_leader_whose_clock_is_ahead_resets_node_deadlines() {
     let mut world = settled(4, "v1");
     world.apply(&fleet(4, "v2", update()));
     world.until(5_000, |world| open(world, 1).len() == 1);
@@ -122,7 +122,7 @@ fn a_leader_whose_clock_is_ahead_gives_nodes_their_time_anew() {
 }
 
 #[test]
-fn without_a_way_back_it_stops_where_it_is() {
+fn without_a_rollback_the_rollout_stops() {
     let mut world = settled(4, "v1");
     world.apply(&fleet(4, "bad", Update { rollback: false, ..update() }));
     follow(&mut world, 2);
@@ -133,7 +133,7 @@ fn without_a_way_back_it_stops_where_it_is() {
 }
 
 #[test]
-fn what_takes_too_long_has_failed() {
+fn exceeding_the_deadline_fails_the_rollout() {
     let mut world = settled(2, "v1");
     world.apply(&fleet(2, "stuck", update()));
     follow(&mut world, 1);
@@ -175,7 +175,7 @@ fn a_drain_of_an_operator_stays() {
 }
 
 #[test]
-fn a_node_that_is_lost_on_its_way_fails_and_one_that_is_lost_before_follows_later() {
+fn a_node_lost_while_switching_fails_and_one_lost_earlier_catches_up() {
     let mut world = settled(4, "v1");
     world.agents.get_mut("n4").unwrap().lose_power();
     world.run(5_000);
@@ -199,7 +199,7 @@ fn a_node_that_is_lost_on_its_way_fails_and_one_that_is_lost_before_follows_late
 }
 
 #[test]
-fn a_node_that_went_silent_on_its_way_to_another_system_counts_until_it_is_back() {
+fn a_node_unreachable_while_switching_counts_as_unavailable() {
     let mut world = settled(4, "v1");
     let one = Update { max_unavailable: 1, ..update() };
     world.apply(&fleet(4, "v2", one.clone()));
@@ -222,7 +222,7 @@ fn a_node_that_went_silent_on_its_way_to_another_system_counts_until_it_is_back(
 }
 
 #[test]
-fn a_node_that_is_to_take_replicas_again_is_not_restarted_under_them() {
+fn an_uncordoned_node_is_not_rebooted() {
     let mut world = settled(3, "v1");
     world.apply(&fleet(3, "kernel-2", Update { max_unavailable: 1, ..update() }));
     world.until(30_000, |world| world.state.nodes.values().any(|record| record.draining));
@@ -238,7 +238,7 @@ fn a_node_that_is_to_take_replicas_again_is_not_restarted_under_them() {
 }
 
 #[test]
-fn agents_that_activate_no_systems_are_passed_over() {
+fn agents_that_activate_no_systems_are_skipped() {
     let mut world = World::new(2);
     world.apply(&fleet(2, "v1", update()));
     world.until(60_000, |world| rollout(world) == RolloutState::Done);
@@ -250,7 +250,7 @@ fn agents_that_activate_no_systems_are_passed_over() {
 }
 
 #[test]
-fn a_person_steers_it() {
+fn a_user_can_control_a_base_rollout() {
     let mut world = settled(4, "v1");
     let kind = Strategy::Canary { share: Share::Count(1), wait: Wait::Promotion };
     world.apply(&fleet(4, "v2", Update { kind, ..update() }));
@@ -276,7 +276,7 @@ fn a_person_steers_it() {
 }
 
 #[test]
-fn one_node_goes_back_alone_and_stays_there() {
+fn one_node_rolls_back_alone_and_stays_there() {
     let mut world = settled(2, "v1");
     let back = |world: &mut World| {
         world.propose(Command::Node { at: world.time(), node: name("n1"), action: NodeAction::Rollback })
@@ -302,7 +302,7 @@ fn one_node_goes_back_alone_and_stays_there() {
 }
 
 #[test]
-fn another_leader_goes_on() {
+fn another_leader_continues() {
     let mut world = settled(6, "v1");
     world.apply(&fleet(6, "v2", update()));
     for _ in 0..20 {
@@ -315,7 +315,7 @@ fn another_leader_goes_on() {
 }
 
 #[test]
-fn a_zone_whose_node_was_not_heard_of_is_waited_for() {
+fn the_rollout_waits_for_a_zone_whose_node_has_not_reported() {
     let only_first = |version: &str| {
         let mut spec = fleet(6, version, update());
         for (node, declared) in &mut spec.nodes {
@@ -371,7 +371,7 @@ fn two_on_their_way(second: &str) -> (World, &'static str) {
 }
 
 #[test]
-fn nodes_of_two_zones_that_are_on_their_way_come_to_their_end_first() {
+fn nodes_switching_in_two_zones_finish_first() {
     let (mut world, other) = two_on_their_way("v2");
     // The two nodes are more than the one that a trial may change at once, and they may be in different zones.
     world.apply(&fleet(6, "v3", Update { max_unavailable: 1, ..update() }));
@@ -385,7 +385,7 @@ fn nodes_of_two_zones_that_are_on_their_way_come_to_their_end_first() {
 }
 
 #[test]
-fn nodes_of_two_zones_that_never_come_to_their_end_are_asked_anew() {
+fn nodes_stuck_in_two_zones_are_told_to_switch_again() {
     let (mut world, _) = two_on_their_way("stuck-2");
     world.apply(&fleet(6, "v3", update()));
     world.until(120_000, |world| rollout(world) == RolloutState::Done);
@@ -393,7 +393,7 @@ fn nodes_of_two_zones_that_never_come_to_their_end_are_asked_anew() {
 }
 
 #[test]
-fn a_step_that_was_decided_before_the_base_changed_is_refused() {
+fn a_step_that_was_decided_before_the_base_changed_is_rejected() {
     let mut world = settled(4, "v1");
     let before = world.state.version;
     world.apply(&fleet(4, "v2", update()));

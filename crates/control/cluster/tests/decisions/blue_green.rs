@@ -77,7 +77,7 @@ fn what_an_undone_rollout_left_serving_goes_before_green_comes() {
 }
 
 #[test]
-fn green_waits_for_a_person() {
+fn green_waits_for_promotion() {
     let mut world = World::settled(&blue_green("v1", Wait::Promotion, 0));
     world.apply(&blue_green("v2", Wait::Promotion, 0));
     world.until(20_000, |world| world.phase() == RolloutPhase::Held);

@@ -48,7 +48,7 @@ fn rolls_out_one_at_a_time_and_takes_new_nodes_along() {
 }
 
 #[test]
-fn a_node_that_drains_on_the_way_is_left_out() {
+fn a_node_that_drains_midway_is_skipped() {
     let mut world = World::new(4);
     world.apply(&log(4, "v1"));
     world.until(20_000, World::is_settled);
@@ -60,7 +60,7 @@ fn a_node_that_drains_on_the_way_is_left_out() {
 }
 
 #[test]
-fn goes_back_if_the_version_fails() {
+fn rolls_back_if_the_version_fails() {
     let mut world = World::new(3);
     world.apply(&log(3, "v1"));
     world.until(20_000, World::is_settled);
@@ -71,7 +71,7 @@ fn goes_back_if_the_version_fails() {
 }
 
 #[test]
-fn what_is_only_seen_makes_nothing_be_placed_anew() {
+fn observations_alone_trigger_no_placement() {
     let mut world = World::new(3);
     world.apply(&log(3, "v1"));
     world.until(20_000, World::is_settled);

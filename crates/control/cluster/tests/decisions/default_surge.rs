@@ -24,7 +24,7 @@ fn room_for_one(api: &str, web: &str) -> Spec {
 }
 
 #[test]
-fn services_that_are_updated_together_take_turns_with_the_room_for_an_extra_replica() {
+fn concurrent_rollouts_share_surge_capacity() {
     let mut world = World::settled(&room_for_one("v1", "v1"));
     world.reset_counts();
     world.apply(&room_for_one("v2", "v2"));
@@ -34,7 +34,7 @@ fn services_that_are_updated_together_take_turns_with_the_room_for_an_extra_repl
 }
 
 #[test]
-fn a_rollout_waits_for_the_room_of_another_no_longer_than_its_deadline() {
+fn a_rollout_waits_for_the_capacity_of_another_no_longer_than_its_deadline() {
     let mut world = World::settled(&room_for_one("v1", "v1"));
     let mut slow = room_for_one("v2-never", "v2");
     slow.services.get_mut("api").unwrap().update.deadline = Millis::new(3_600_000);
@@ -64,7 +64,7 @@ fn a_single_replica_is_replaced_without_a_gap_and_untouched_by_a_bad_release() {
 }
 
 #[test]
-fn a_preferred_surge_evicts_nobody_and_is_left_out_without_room() {
+fn a_preferred_surge_never_evicts_and_is_skipped_without_capacity() {
     let full = |version| {
         let mut spec = preferring_surge(version, 2);
         spec.services.insert(name("batch"), Service { priority: -10, ..service("v1", 6) });
@@ -79,7 +79,7 @@ fn a_preferred_surge_evicts_nobody_and_is_left_out_without_room() {
 }
 
 #[test]
-fn a_replica_that_gives_up_being_a_singleton_gets_no_other_beside_it() {
+fn a_former_singleton_gets_no_surge_replica() {
     let mut before = preferring_surge("v1", 1);
     before.services.get_mut("web").unwrap().unit.singleton = true;
     let mut world = World::settled(&before);

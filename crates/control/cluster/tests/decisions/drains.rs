@@ -32,7 +32,7 @@ fn what_fits_nowhere_else_stays() {
 }
 
 #[test]
-fn what_is_bound_to_its_node_is_stopped_and_comes_back() {
+fn a_pinned_replica_is_stopped_and_comes_back() {
     let services = [("web", service("v1", 3)), ("log", daemon("v1")), ("db", store("v1", 3))];
     let mut world = World::settled(&spec(3, &services));
     ask(&mut world, "n1", NodeAction::Drain);
@@ -43,7 +43,7 @@ fn what_is_bound_to_its_node_is_stopped_and_comes_back() {
 }
 
 #[test]
-fn what_is_bound_to_its_node_is_stopped_last_and_not_while_it_is_rolled_out() {
+fn a_pinned_replica_is_stopped_last_and_not_during_its_rollout() {
     let services = |db: &str| spec(3, &[("web", service("v1", 3)), ("log", daemon("v1")), ("db", store(db, 3))]);
     let mut world = World::settled(&services("v1"));
     world.apply(&services("v2"));
@@ -72,7 +72,7 @@ fn both_nodes_that_drain_share_what_a_service_can_spare() {
 }
 
 #[test]
-fn a_removed_node_is_forgotten_until_its_agent_is_started_anew() {
+fn a_removed_node_is_forgotten_until_its_agent_restarts() {
     let services = [("web", service("v1", 2)), ("db", store("v1", 2))];
     let mut world = World::settled(&spec(2, &services));
     let number = world.state.nodes["n1"].generation;

@@ -76,7 +76,7 @@ fn malformed_and_invalid_layouts_are_rejected() {
 }
 
 #[test]
-fn a_random_layout_is_rejected_or_can_be_carried_out() {
+fn a_random_layout_is_rejected_or_can_be_executed() {
     let world = uneven();
     let mut request = solve(&world, &Forecasts::default());
     let mut random = Random::new(1);

@@ -38,7 +38,7 @@ fn a_suspect_node_keeps_what_it_has_and_gets_nothing_new() {
 }
 
 #[test]
-fn agents_that_stand_still_for_a_while_are_not_lost() {
+fn agents_that_stall_for_a_while_are_not_lost() {
     let mut world = World::settled(&web(3, "v1", 3));
     for round in 0..30 {
         for (at, agent) in world.agents.values_mut().enumerate() {

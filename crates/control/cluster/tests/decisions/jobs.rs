@@ -82,7 +82,7 @@ fn a_job_runs_once_for_each_revision() {
 }
 
 #[test]
-fn one_that_fails_is_tried_again_after_pauses_and_then_has_failed() {
+fn a_failing_job_retries_with_backoff_and_then_fails() {
     let mut world = world(&declared(job("fails")));
     let run = until_over(&mut world, 1).remove(0);
     assert_eq!(run.outcome, Some(RunOutcome::Failed));
@@ -95,7 +95,7 @@ fn one_that_fails_is_tried_again_after_pauses_and_then_has_failed() {
 }
 
 #[test]
-fn one_that_ends_well_at_last_has_succeeded() {
+fn a_job_can_succeed_on_its_last_attempt() {
     let mut world = world(&declared(job("third")));
     let run = until_over(&mut world, 1).remove(0);
     assert_eq!((run.outcome, run.failures), (Some(RunOutcome::Succeeded), 2));
@@ -134,7 +134,7 @@ fn a_failed_job_fails_what_waits_for_it() {
 }
 
 #[test]
-fn a_lost_node_costs_an_attempt_and_the_next_one_waits_until_the_last_is_surely_over() {
+fn a_lost_node_costs_an_attempt_and_the_retry_waits_for_fencing() {
     let mut world = world(&declared(job("v1-long")));
     let first = node(&mut world);
     world.agents.get_mut(first.as_str()).unwrap().connected = false;
@@ -152,7 +152,7 @@ fn a_lost_node_costs_an_attempt_and_the_next_one_waits_until_the_last_is_surely_
 }
 
 #[test]
-fn a_node_that_comes_back_in_time_tells_that_it_ended_well() {
+fn a_node_that_returns_in_time_reports_the_success() {
     let mut world = world(&declared(job("v1")));
     let first = node(&mut world);
     world.agents.get_mut(first.as_str()).unwrap().connected = false;
@@ -186,7 +186,7 @@ fn another_revision_ends_the_run_of_the_one_before() {
 }
 
 #[test]
-fn someone_may_ask_for_a_run_but_not_for_two_at_once() {
+fn manual_runs_cannot_overlap() {
     let mut world = world(&declared(job("v1")));
     until_over(&mut world, 1);
     let revision = world.state.jobs["move"].revision;
@@ -226,7 +226,7 @@ fn a_schedule_is_kept_and_what_is_missed_is_made_up_for_once() {
 }
 
 #[test]
-fn a_run_that_still_goes_lets_the_next_one_be_skipped_and_says_so() {
+fn an_overlapping_scheduled_run_is_skipped_with_an_event() {
     let mut spec = scheduled("v1-long");
     spec.jobs.get_mut("move").unwrap().deadline = "100s".parse().unwrap();
     let mut world = world(&spec);

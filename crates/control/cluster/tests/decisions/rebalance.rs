@@ -66,7 +66,7 @@ fn moves_no_more_at_once_than_may_be_unavailable() {
 }
 
 #[test]
-fn another_leader_goes_on_with_it() {
+fn another_leader_resumes_it() {
     let mut world = crowded(web(3, "v1", 6));
     start(&mut world, &TO_N3);
     world.run(1_700);
@@ -97,7 +97,7 @@ fn full_nodes_swap_at_once_or_not_at_all() {
 }
 
 #[test]
-fn a_node_that_is_lost_on_the_way_is_not_moved_to() {
+fn a_node_that_is_lost_midway_is_not_moved_to() {
     let mut world = crowded(web(3, "v1", 6));
     start(&mut world, &TO_N3);
     world.run(300);

@@ -69,7 +69,7 @@ fn has_said(world: &World, message: &str) -> bool {
 }
 
 #[test]
-fn reserved_room_is_kept_from_others_and_given_to_the_service() {
+fn reserved_capacity_is_kept_from_others_and_given_to_the_service() {
     let mut world = reserved();
     let node = world.status().reservations[0].node.clone();
     world.apply(&fragmented(1, 1));
@@ -81,7 +81,7 @@ fn reserved_room_is_kept_from_others_and_given_to_the_service() {
 }
 
 #[test]
-fn the_service_gets_its_room_even_if_others_wait_for_it() {
+fn the_service_gets_its_capacity_even_if_others_wait_for_it() {
     let mut world = reserved();
     world.apply(&fragmented(1, 1));
     world.run(3_000);
@@ -110,7 +110,7 @@ fn no_running_replica_stays_down_for_a_reservation() {
 }
 
 #[test]
-fn room_that_is_taken_meanwhile_is_not_reserved() {
+fn capacity_that_is_taken_meanwhile_is_not_reserved() {
     let mut world = World::settled(&fragmented(1, 0));
     let proposal = plan(&world, &expecting(&world, 1));
     // Without the move, the room is not free.

@@ -40,7 +40,7 @@ fn no_more_are_down_than_an_update_may_take() {
 }
 
 #[test]
-fn another_leader_goes_on_with_it() {
+fn another_leader_resumes_it() {
     let world = restarted(&web(3, "v1", 4), |world| {
         world.run(2_500);
         world.change_leader();

@@ -32,7 +32,7 @@ fn goes_as_many_at_a_time_as_it_may() {
 }
 
 #[test]
-fn a_version_that_crashes_goes_back_before_its_deadline() {
+fn a_version_that_crashes_rolls_back_before_its_deadline() {
     let mut world = World::settled(&web(3, "v1", 4));
     world.fewest = usize::MAX;
     world.apply(&web(3, "v2-crash", 4));
@@ -84,7 +84,7 @@ fn a_retry_starts_what_is_not_restarted_any_more() {
 }
 
 #[test]
-fn a_version_that_never_gets_healthy_goes_back_at_its_deadline() {
+fn a_version_that_never_gets_healthy_rolls_back_at_its_deadline() {
     let mut world = World::settled(&web(3, "v1", 4));
     world.apply(&web(3, "v2-never", 4));
     world.run(9_000);
@@ -97,7 +97,7 @@ fn a_version_that_never_gets_healthy_goes_back_at_its_deadline() {
 }
 
 #[test]
-fn what_failed_is_not_tried_again_by_itself() {
+fn what_failed_is_not_retried_by_itself() {
     let mut world = World::settled(&web(3, "v1", 2));
     world.apply(&web(3, "v2-crash", 2));
     world.until(20_000, |world| world.rollout() == RolloutState::RolledBack);
@@ -131,7 +131,7 @@ fn a_first_version_that_fails_stays_and_the_next_one_replaces_it_at_once() {
 }
 
 #[test]
-fn a_first_version_without_room_is_done_once_there_is_some() {
+fn a_first_version_without_capacity_is_done_once_there_is_some() {
     let mut world = World::new(2);
     world.apply(&web(1, "v1", 12));
     world.until(20_000, |world| world.rollout() == RolloutState::Failed);
@@ -141,7 +141,7 @@ fn a_first_version_without_room_is_done_once_there_is_some() {
 }
 
 #[test]
-fn a_node_lost_on_the_way_is_not_held_against_the_version() {
+fn a_node_lost_midway_is_not_held_against_the_version() {
     let mut world = World::settled(&web(3, "v1", 6));
     world.apply(&web(3, "v2", 6));
     world.run(2_500);
@@ -152,7 +152,7 @@ fn a_node_lost_on_the_way_is_not_held_against_the_version() {
 }
 
 #[test]
-fn a_lack_of_room_from_a_lost_node_is_not_held_against_the_version() {
+fn a_lack_of_capacity_from_a_lost_node_is_not_held_against_the_version() {
     let mut world = World::settled(&web(2, "v1", 12));
     world.apply(&web(2, "v2", 12));
     world.run(2_500);
@@ -165,7 +165,7 @@ fn a_lack_of_room_from_a_lost_node_is_not_held_against_the_version() {
 }
 
 #[test]
-fn a_change_of_leader_on_the_way_changes_nothing() {
+fn a_change_of_leader_midway_changes_nothing() {
     let mut world = World::settled(&web(3, "v1", 4));
     world.fewest = usize::MAX;
     world.apply(&web(3, "v2", 4));
@@ -191,7 +191,7 @@ fn the_time_without_a_leader_is_not_held_against_the_version() {
 }
 
 #[test]
-fn grows_and_shrinks_on_the_way() {
+fn grows_and_shrinks_midway() {
     for replicas in [2, 7] {
         let mut world = World::settled(&web(3, "v1", 4));
         world.apply(&web(3, "v2", 4));
@@ -204,7 +204,7 @@ fn grows_and_shrinks_on_the_way() {
 }
 
 #[test]
-fn another_version_on_the_way_takes_over() {
+fn another_version_midway_takes_over() {
     let mut world = World::settled(&web(3, "v1", 4));
     world.fewest = usize::MAX;
     world.apply(&web(3, "v2", 4));
@@ -218,7 +218,7 @@ fn another_version_on_the_way_takes_over() {
 }
 
 #[test]
-fn the_version_before_undoes_it_on_the_way() {
+fn the_version_before_undoes_it_midway() {
     let mut world = World::settled(&web(3, "v1", 4));
     world.apply(&web(3, "v2-never", 4));
     world.run(3_000);

@@ -34,7 +34,7 @@ fn a_node_that_is_cut_off_stops_it_before_another_starts_it() {
 }
 
 #[test]
-fn an_agent_that_stands_still_does_not_keep_it() {
+fn an_agent_that_stalls_does_not_keep_it() {
     let mut world = world();
     let first = holder(&world);
     world.agents.get_mut(first.as_str()).unwrap().paused = world.now + 60_000;

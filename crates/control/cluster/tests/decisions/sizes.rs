@@ -63,7 +63,7 @@ fn expect(world: &mut World, cores: &[(&str, f32)]) {
 }
 
 #[test]
-fn replicas_grow_in_place_as_far_as_there_is_room() {
+fn replicas_grow_in_place_as_far_as_there_is_capacity() {
     let mut world = World::settled(&spec(1, &[("web", auto(service("v1", 3)))]));
     world.reset_counts();
     want(&mut world, "web", size(1_300, 128));
@@ -105,7 +105,7 @@ fn a_replica_that_waits_for_more_cpu_than_any_node_has_still_moves_for_memory() 
 }
 
 #[test]
-fn the_room_of_a_replica_that_fits_nowhere_else_draws_no_other() {
+fn the_capacity_of_a_replica_that_fits_nowhere_else_draws_no_other() {
     let sized = |mut service: Service, node: &str, mebibytes| {
         service.rules.prefer = vec![Prefer { label: "node".into(), value: node.into(), weight: 5 }];
         service.unit.memory = size(0, mebibytes).memory;
@@ -156,7 +156,7 @@ fn replicas_that_were_not_measured_count_with_their_sizes_against_taking_more() 
 }
 
 #[test]
-fn no_replica_gives_up_a_wish_to_relieve_its_node() {
+fn no_replica_gives_up_a_preference_to_relieve_its_node() {
     let mut web = auto(service("v1", 2));
     web.rules =
         Rules { prefer: vec![Prefer { label: "node".into(), value: "n1".into(), weight: 5 }], ..Rules::default() };

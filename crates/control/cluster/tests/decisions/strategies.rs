@@ -22,7 +22,7 @@ fn with_a_surge_none_is_ever_missing_and_none_is_left_over() {
 }
 
 #[test]
-fn a_surge_of_a_bad_version_goes_back_without_a_loss() {
+fn a_surge_of_a_bad_version_rolls_back_without_a_loss() {
     for bad in ["v2-crash", "v2-never"] {
         let mut world = World::settled(&surging("v1", 1));
         world.reset_counts();
@@ -53,7 +53,7 @@ fn another_version_in_the_middle_of_a_surge_finds_its_way() {
 }
 
 #[test]
-fn a_surge_for_which_there_is_no_room_fails_where_nothing_else_would_do() {
+fn a_surge_for_which_there_is_no_capacity_fails_where_nothing_else_would_do() {
     let full = |version: &str, max_unavailable| {
         updated(1, version, 8, Update { max_unavailable, max_surge: 1, ..Update::default() })
     };
@@ -87,7 +87,7 @@ fn canaries_are_held_and_then_the_rest_follows() {
 }
 
 #[test]
-fn canaries_that_wait_for_a_person_wait_as_long_as_it_takes() {
+fn canaries_wait_for_promotion_indefinitely() {
     let mut world = World::settled(&canary("v1", Share::Count(1), Wait::Promotion));
     assert!(matches!(world.steer(RolloutAction::Promote), Applied::Rejected(_)));
     world.apply(&canary("v2", Share::Count(1), Wait::Promotion));
@@ -118,7 +118,7 @@ fn a_canary_that_fails_takes_nothing_along() {
 }
 
 #[test]
-fn a_canary_that_fails_while_it_is_held_goes_back() {
+fn a_canary_that_fails_while_it_is_held_rolls_back() {
     let mut world = World::settled(&canary("v1", Share::Count(1), Wait::Promotion));
     world.apply(&canary("v2", Share::Count(1), Wait::Promotion));
     world.until(20_000, |world| world.phase() == RolloutPhase::Held);
@@ -134,7 +134,7 @@ fn a_canary_that_fails_while_it_is_held_goes_back() {
 }
 
 #[test]
-fn the_way_may_change_in_the_middle() {
+fn the_strategy_can_change_mid_rollout() {
     let ways = [
         surging("v2", 1),
         canary("v2", Share::Count(2), AT_ONCE),
@@ -174,7 +174,7 @@ fn a_paused_rollout_takes_no_step_and_is_held_to_no_deadline() {
 }
 
 #[test]
-fn what_is_undone_goes_back_in_its_own_way() {
+fn an_undo_uses_the_rollout_strategy() {
     for (one, two) in [
         (surging("v1", 1), surging("v2", 1)),
         (canary("v1", Share::Count(1), AT_ONCE), canary("v2", Share::Count(1), AT_ONCE)),
@@ -203,7 +203,7 @@ fn what_is_undone_goes_back_in_its_own_way() {
 }
 
 #[test]
-fn the_history_tells_what_became_of_each() {
+fn the_history_records_each_outcome() {
     let mut world = World::settled(&surging("v1", 1));
     world.apply(&surging("v2", 1));
     world.run(1_000);
@@ -333,7 +333,7 @@ fn a_node_that_is_lost_in_the_middle_stops_nothing() {
 }
 
 #[test]
-fn a_leader_that_changes_in_the_middle_goes_on() {
+fn a_leader_that_changes_in_the_middle_continues() {
     for (one, two) in [
         (surging("v1", 1), surging("v2", 1)),
         (
@@ -363,7 +363,7 @@ fn ordered(db: &str, web: &str) -> Spec {
 }
 
 #[test]
-fn what_comes_after_another_starts_and_changes_after_it() {
+fn a_dependent_service_starts_and_updates_after_its_dependency() {
     let mut world = World::new(3);
     world.apply(&ordered("v1", "v1"));
     while world.state.services["db"].rollout.state != RolloutState::Done {
@@ -383,7 +383,7 @@ fn what_comes_after_another_starts_and_changes_after_it() {
 }
 
 #[test]
-fn what_comes_after_something_bad_waits_and_keeps_what_it_has() {
+fn a_service_with_a_failed_dependency_waits_and_keeps_its_replicas() {
     let mut world = World::settled(&ordered("v1", "v1"));
     world.apply(&ordered("v2-crash", "v2"));
     world.until(20_000, |world| world.state.services["db"].rollout.state == RolloutState::RolledBack);

@@ -201,7 +201,7 @@ fn on_network(nodes: u32) -> Spec {
 }
 
 #[test]
-fn a_network_volume_ties_to_no_node_and_goes_on_only_once_the_last_one_has_given_it_up() {
+fn a_network_volume_is_not_pinned_and_moves_only_after_its_release() {
     let mut world = World::settled(&on_network(3));
     let home = world.node_of("web/0").unwrap();
     assert!(world.state.volumes.is_empty());

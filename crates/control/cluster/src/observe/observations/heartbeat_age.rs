@@ -23,13 +23,13 @@ impl Observations {
     }
 
     /// The shortest gap between heartbeats that may be expected.
-    const MAX_TICK_GAP: Millis = Millis::new(500);
+    const MIN_EXPECTED_GAP: Millis = Millis::new(500);
 
     /// Notes that this server listens. It must be called regularly: a call that comes late adds to the server's deafness.
     pub fn listen(&mut self, now: Timestamp) {
         /// The longest normal time between two calls.
-        const TYPICAL_PERCENTILE: Millis = Millis::new(250);
-        let late = now - self.listened - TYPICAL_PERCENTILE;
+        const MAX_TICK_INTERVAL: Millis = Millis::new(250);
+        let late = now - self.listened - MAX_TICK_INTERVAL;
         self.listened = self.listened.max(now);
         self.stalled_for += late;
         self.lateness.note(late, now);
@@ -53,7 +53,7 @@ impl Observations {
 
     /// Returns true if a node's last heartbeat is so old that a newer one should have arrived, had this server been there to listen.
     pub(crate) fn is_outdated(&self, node: &str, now: Timestamp) -> bool {
-        let within = self.usual.max(self.pace).max(Self::MAX_TICK_GAP) * 2;
+        let within = self.usual.max(self.pace).max(Self::MIN_EXPECTED_GAP) * 2;
         self.nodes.get(node).is_none_or(|observed| now - self.confirmed_at(observed) > within)
     }
 
@@ -90,7 +90,7 @@ mod tests {
     use crate::state::sample::{name, time};
 
     #[test]
-    fn silence_counts_from_when_a_server_leads_and_only_while_it_listens() {
+    fn heartbeat_age_starts_at_the_election_and_excludes_stalls() {
         let mut seen = Observations::new(time(1_000));
         assert_eq!(seen.silence("n1", time(1_200)), Millis::new(200));
         seen.listen(time(1_100));

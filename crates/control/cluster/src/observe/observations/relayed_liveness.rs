@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_vouched_node_is_silent_from_when_its_server_last_heard_of_it() {
+    fn a_relayed_node_ages_from_its_last_heartbeat_at_the_relay() {
         let mut seen = relayed(&[7]);
         assert!(seen.renew_session(&statement(7, &[]), time(60_000)));
         assert_eq!(seen.silence("n1", time(61_000)), Millis::new(1_000));
@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn the_server_that_a_node_has_left_cannot_make_it_silent() {
+    fn a_former_relay_cannot_mark_a_node_overdue() {
         let mut seen = relayed(&[7, 8]);
         seen.renew_session(&statement(7, &[("n1", 30_000)]), time(60_000));
         seen.renew_session(&statement(8, &[]), time(60_000));

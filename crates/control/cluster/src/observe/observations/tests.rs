@@ -17,7 +17,7 @@ fn the_index_rises_with_what_is_seen_and_not_with_time() {
 }
 
 #[test]
-fn nodes_are_paired_with_what_was_heard_of_them() {
+fn nodes_are_paired_with_their_observations() {
     let mut seen = Observations::new(time(0));
     for (at, node) in ["a", "c", "d", "x"].iter().enumerate() {
         seen.heartbeat(&name(node), heartbeat(vec![]), time(10 + at as u64));
@@ -47,7 +47,7 @@ fn a_report_that_is_still_true_grows_older() {
 }
 
 #[test]
-fn an_agent_that_was_started_anew_was_not_late() {
+fn a_restarted_agent_does_not_count_as_late() {
     let mut seen = Observations::new(time(0));
     let n1 = name("n1");
     seen.heartbeat(&n1, heartbeat(vec![]), time(1_000));
@@ -58,7 +58,7 @@ fn an_agent_that_was_started_anew_was_not_late() {
 }
 
 #[test]
-fn the_age_of_a_report_grows_after_it_was_heard() {
+fn a_report_ages_after_it_is_received() {
     let mut seen = Observations::new(time(0));
     seen.heartbeat(&name("n1"), heartbeat(vec![report("web/0", "a", ReplicaState::Healthy, 400)]), time(1_000));
     let report = seen.report("n1", &replica("web/0")).unwrap();
@@ -67,7 +67,7 @@ fn the_age_of_a_report_grows_after_it_was_heard() {
 }
 
 #[test]
-fn a_node_that_always_has_news_leaves_room_for_others() {
+fn a_noisy_node_does_not_starve_others() {
     let mut seen = Observations::new(time(0));
     let mut reported = 0;
     // Twice a second, for a day.

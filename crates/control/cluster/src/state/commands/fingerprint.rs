@@ -48,14 +48,14 @@ mod tests {
     }
 
     #[test]
-    fn where_parts_end_counts() {
+    fn part_boundaries_affect_the_hash() {
         assert_eq!(of(&["ab", "c"]), of(&["ab", "c"]));
         assert_ne!(of(&["ab", "c"]), of(&["a", "bc"]));
         assert_ne!(of(&["ab"]), of(&["ab", ""]));
     }
 
     #[test]
-    fn is_read_as_it_is_written() {
+    fn round_trips_through_json() {
         let text = serde_json::to_string(&of(&["x"])).unwrap();
         assert_eq!(text.len(), 34);
         assert_eq!(serde_json::from_str::<Fingerprint>(&text).unwrap(), of(&["x"]));

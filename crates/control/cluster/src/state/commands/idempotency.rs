@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn gives_the_first_answer_to_the_same_and_none_to_another() {
+    fn replays_the_outcome_only_for_the_same_request() {
         let mut requests = Requests::default();
         assert_eq!(requests.outcome(&request(1, time(5))), None);
         requests.remember(request(1, time(5)), done(7));
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_goes_back_does_no_harm() {
+    fn a_clock_that_rolls_back_does_no_harm() {
         let mut requests = Requests::default();
         requests.remember(request(1, time(10_000)), done(1));
         requests.remember(request(2, time(0)), done(2));
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn is_read_as_it_is_written() {
+    fn round_trips_through_json() {
         let mut requests = Requests::default();
         requests.remember(request(1, time(5)), Applied::Rejected(Rejection::Spec(crate::state::SpecRejection::NoFleet)));
         requests.remember(request(3, time(5)), Applied::Rejected(NotFound::Spec.into()));

@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn is_carried_out_once_and_gets_the_first_answer_also_after_a_snapshot() {
+    fn requests_are_idempotent_across_snapshots() {
         let mut sample = Sample::default();
         let first = sample.command(note("k", "deploying 42"));
         assert_eq!(first, Applied::Done(version(1)));
@@ -79,7 +79,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_the_answer_to_its_repetitions_unless_it_is_that_a_plan_is_outdated() {
+    fn rejections_are_replayed_except_for_outdated_plans() {
         let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[]));
         let request =
             |key: &str| Some(Request { key: Fingerprint::of([key.as_bytes()]), ..note(key, "").request.unwrap() });

@@ -87,7 +87,7 @@ mod tests {
     use crate::state::{Applied, Command};
 
     #[test]
-    fn one_server_at_a_time_carries_out_a_round_and_no_webhook_is_lost() {
+    fn one_server_at_a_time_runs_a_round_and_no_webhook_is_lost() {
         let mut sample = Sample::default();
         let hook = Revision::of("secret");
         let source =

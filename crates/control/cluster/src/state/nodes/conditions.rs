@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn each_is_told_of_once_when_it_comes_and_when_it_goes() {
+    fn a_condition_emits_one_event_when_raised_and_one_when_cleared() {
         let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[]));
         let full = NodeConditionKind::FullDisk(FullDisk::new(5 << 20, "/data".as_ref()));
         let step = |at, node_condition: &NodeCondition, step| Command::Condition { at, node_condition: node_condition.clone(), step };

@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_is_declared_no_more_is_told_to_have_nothing() {
+    fn an_undeclared_node_gets_an_empty_config() {
         let mut sample = Sample::with(&["n1", "n2"], &spec(&["n1", "n2"], &[("web", "a", 1)]));
         sample.place("web/0", "n1");
         sample.apply(&spec(&["n2"], &[("web", "a", 1)]));

@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_node_is_refused() {
+    fn an_unknown_node_is_rejected() {
         let mut sample = Sample::default();
         assert_eq!(sample.command(lease("n9", true)), Applied::Rejected(NotFound::Node(name("n9")).into()));
     }

@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn a_removed_node_that_registers_goes_on_where_it_was() {
+    fn a_removed_node_that_registers_continues_where_it_was() {
         let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[]));
         sample.register("n1", "10.9.9.9");
         let number = sample.generation("n1");

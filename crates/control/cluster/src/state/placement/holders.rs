@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_singleton_is_on_another_node_only_once_the_last_one_has_given_it_up() {
+    fn a_singleton_moves_only_after_its_holder_releases_it() {
         let mut sample = Sample::with(&NODES, &declared(true));
         assert!(matches!(put(&mut sample, None, "n1"), Applied::Done(_)));
         let held = "cannot place web/0 on n2: it is a singleton, and n1 may still run it";
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn what_becomes_a_singleton_is_given_up_first_as_well() {
+    fn a_replica_that_becomes_a_singleton_must_be_released_too() {
         let mut sample = Sample::with(&NODES, &declared(false));
         put(&mut sample, None, "n1");
         assert!(sample.state.holders.is_empty());

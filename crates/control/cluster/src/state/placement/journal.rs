@@ -59,7 +59,7 @@ mod tests {
     }
 
     #[test]
-    fn tells_what_has_changed_since() {
+    fn lists_changes_since_a_version() {
         let mut journal = Journal::default();
         assert_eq!(since(&journal, 7), None, "nothing is known of earlier changes");
         journal.add(version(7), replica("web/0"));
@@ -72,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn forgets_what_is_long_ago() {
+    fn drops_old_changes() {
         let mut journal = Journal::default();
         for number in 1..=3 {
             for index in 0..5_000 {

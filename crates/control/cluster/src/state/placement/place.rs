@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn tells_what_it_did_and_keeps_the_reason() {
+    fn emits_events_and_records_the_reason() {
         let mut sample = sample();
         sample.place("web/0", "n1");
         assert_eq!(sample.last_message(), "placed on n1: new replica");
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn is_refused_if_the_basis_has_changed_since_but_not_for_a_note() {
+    fn is_rejected_if_the_basis_has_changed_since_but_not_for_a_note() {
         let mut sample = sample();
         let seen = sample.state.version;
         sample.done(Command::Note {
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_what_does_not_fit() {
+    fn rejects_what_does_not_fit() {
         let mut sample = sample();
         let version = sample.state.version;
         let place = |node, text| ChangeKind::Place { to: assignment(node, text) };
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_a_replica_beyond_the_declared_and_one_changed_twice() {
+    fn rejects_a_replica_beyond_the_declared_and_one_changed_twice() {
         let mut sample = sample();
         let seen = sample.state.version;
         let place = |text: &str| {

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_a_second_one_and_what_no_longer_fits() {
+    fn rejects_a_second_one_and_what_no_longer_fits() {
         let mut sample = started();
         let second = start(&mut sample, vec![to_n3("web/1", "n1")]);
         assert!(refusal(second).starts_with("a rebalance is already in progress"));

@@ -130,7 +130,7 @@ mod tests {
     use crate::state::sample::name;
 
     #[test]
-    fn refusals_are_data_in_the_state() {
+    fn rejections_are_data_in_the_state() {
         let refusal = Rejection::from(NotFound::Service(name("api")));
         let text = serde_json::to_string(&refusal).unwrap();
         assert_eq!(text, r#"{"not-found":{"service":"api"}}"#);

@@ -82,7 +82,7 @@ fn versions(sample: &Sample, text: &str) -> Vec<u64> {
 }
 
 #[test]
-fn a_spec_that_names_a_secret_that_is_not_there_is_refused_with_what_to_do() {
+fn a_spec_with_a_missing_secret_is_rejected_with_a_hint() {
     let mut sample = Sample::with(&["n1"], &spec(&["n1"], &[]));
     let reason = refusal(sample.command(apply(&web("a"))));
     assert!(reason.contains("service web references secret \"db\""), "{reason}");
@@ -115,7 +115,7 @@ fn another_value_is_another_revision_of_the_services_that_use_it_alone() {
 }
 
 #[test]
-fn a_version_is_kept_as_long_as_a_rollout_may_go_back_to_it() {
+fn a_version_is_retained_while_a_rollback_may_need_it() {
     let (mut sample, key) = settled();
     sample.done(set(&key, "db", "wrong"));
     assert_eq!(versions(&sample, "db"), [1, 2]);
@@ -131,7 +131,7 @@ fn a_version_is_kept_as_long_as_a_rollout_may_go_back_to_it() {
 }
 
 #[test]
-fn a_node_gets_what_its_own_plan_names() {
+fn a_node_gets_only_the_secrets_in_its_config() {
     let (sample, key) = settled();
     let of = |node: &str| view::secrets_of(&sample.state, &name(node));
     let numbers: Vec<u64> = of("n1").keys().map(|version| version.get()).collect();
@@ -142,7 +142,7 @@ fn a_node_gets_what_its_own_plan_names() {
 }
 
 #[test]
-fn what_is_used_goes_by_force_alone() {
+fn removing_a_used_secret_requires_force() {
     let (mut sample, key) = settled();
     let reason = refusal(sample.command(remove("db", false)));
     assert!(reason.starts_with("secret db is used by web;"), "{reason}");
@@ -171,7 +171,7 @@ fn a_job_that_is_run_once_keeps_the_version_that_it_has() {
     let (takers, keepers) = sample.state.consumers_of(&id("db"));
     assert_eq!((takers, keepers), (vec![name("web"), name("report")], vec![name("migrate")]));
     let reported = sample.state.events.iter().rev().find(|event| event.subject() == "secret db").unwrap();
-    assert_eq!(reported.message(), "set: version 2; rolling out to web, report; deferred until the next apply for migrate");
+    assert_eq!(reported.message(), "set: version 2; rolling out to web, report; pending until the next apply for migrate");
 }
 
 #[test]
@@ -232,7 +232,7 @@ fn a_deployer_of_a_namespace_sets_its_secrets_alone() {
 }
 
 #[test]
-fn a_new_key_takes_over_all_of_a_moment_or_nothing() {
+fn key_rotation_is_atomic() {
     let (mut sample, key) = settled();
     let next = ClusterKey::generate().unwrap();
     let server = ServerKey::generate();

@@ -51,7 +51,7 @@ impl State {
     }
 
     /// True if the autoscaler has added the replica and it has no node. It is taken back unless it finds one, and must stop no apply.
-    pub(crate) fn is_in_canary_phase(&self, replica: &ReplicaId) -> bool {
+    pub(crate) fn is_tentative_replica(&self, replica: &ReplicaId) -> bool {
         let service = self.spec.as_ref().and_then(|spec| spec.services.get(&replica.service));
         let min =
             service.and_then(|service| service.autoscale.as_ref()).filter(|auto| !auto.recommend).map(|auto| auto.min);
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn replicas_that_it_has_added_in_vain_are_in_no_plan() {
+    fn unplaced_autoscaled_replicas_do_not_appear_in_plans() {
         let mut sample = Sample::with(&["n1"], &web("a", 2, 90_000));
         change(&mut sample, 2, 5_000);
         let plan = |replicas| {
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_that_a_person_has_set_stays_until_the_reset() {
+    fn a_manual_scale_lasts_until_it_is_reset() {
         let mut sample = Sample::with(&["n1"], &web("a", 2, 9));
         let scale =
             |sample: &mut Sample, replicas| sample.done(Command::Scale { at: time(7), service: name("web"), replicas });

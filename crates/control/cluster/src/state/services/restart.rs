@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn one_replica_is_restarted_at_once_and_no_other_node_hears_of_it() {
+    fn restarting_one_replica_is_immediate_and_affects_no_other_node() {
         let mut sample = settled();
         let before = (sample.generation("n1"), sample.generation("n2"));
         sample.done(steer(RolloutAction::RestartReplica(ReplicaIndex::new(1))));

@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn failing_goes_back_to_the_good_revision() {
+    fn a_failure_rolls_back_to_the_good_revision() {
         let mut sample = in_progress();
         sample.step("b", RolloutStep::Advance { indexes: vec![ReplicaIndex::new(0)] });
         sample.step("b", fail());
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn failing_stays_where_there_is_no_way_back() {
+    fn a_failure_without_a_rollback_target_stops_the_rollout() {
         let mut sample = Sample::with(&["n1"], &web("a"));
         sample.step("a", fail());
         assert_eq!(sample.state.services["web"].rollout.state, RolloutState::Failed);
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn going_back_can_fail_too_and_then_stays() {
+    fn a_failed_rollback_stops_the_rollout() {
         let mut sample = in_progress();
         sample.step("b", fail());
         sample.step("a", RolloutStep::Fail { reason: "web/1 is not healthy".into() });
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_steps_that_no_longer_fit() {
+    fn rejects_steps_that_no_longer_fit() {
         let mut sample = in_progress();
         assert!(matches!(try_step(&mut sample, "a", fail()), Applied::Rejected(_)));
         let beyond = RolloutStep::Advance { indexes: vec![ReplicaIndex::new(2)] };
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_a_step_that_was_decided_before_the_service_was_declared_anew() {
+    fn rejects_a_step_decided_before_the_spec_changed() {
         let mut sample = in_progress();
         let seen = sample.state.version;
         sample.apply(&spec(&["n1"], &[("web", "b", 3)]));
@@ -410,7 +410,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_switched_from_serves_again_only_if_it_is_gone_back_to() {
+    fn retired_replicas_serve_again_only_after_a_rollback() {
         let blue_green = |version: &str| {
             let mut spec = web(version);
             let kind = Strategy::BlueGreen { wait: Wait::Hold(Millis::default()), keep: Millis::new(60_000) };

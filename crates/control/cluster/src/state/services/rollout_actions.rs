@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn an_undo_may_go_further_back_and_then_the_way_goes_on_from_there() {
+    fn an_undo_can_skip_revisions_and_later_undos_continue_from_there() {
         let mut sample = gone_through(&["a", "b", "c", "d"]);
         assert_eq!(ways(&sample), ["c", "b", "a"].map(revision));
         sample.done(back("b"));
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_is_kept_can_be_gone_back_to() {
+    fn only_retained_revisions_are_rollback_targets() {
         let mut sample = gone_through(&["a", "b", "c", "d", "e", "f", "g"]);
         let kept = ["f", "e", "d", "c", "b"].map(revision);
         let gone = revision("a").short();
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn what_has_failed_or_was_undone_is_tried_again() {
+    fn what_has_failed_or_was_undone_is_retried() {
         let mut sample = gone_through(&["a", "b"]);
         let done = "web is up to date; nothing to retry";
         assert_eq!(refusal(sample.command(retry())), done);
@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rollout_that_is_under_way_can_be_undone_past_the_good_revision() {
+    fn a_rollout_that_is_in_progress_can_be_undone_past_the_good_revision() {
         let mut sample = gone_through(&["a", "b"]);
         sample.apply(&spec(&["n1"], &[("web", "c", 2)]));
         assert_eq!(ways(&sample), ["b", "a"].map(revision));

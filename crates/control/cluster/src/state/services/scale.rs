@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_lasts_until_the_files_own_changes() {
+    fn a_manual_scale_lasts_until_the_declared_count_changes() {
         let mut sample = Sample::with(&["n1"], &web(3));
         assert!(matches!(scale(&mut sample, Some(5)), Applied::Done(_)));
         assert_eq!(replicas(&sample), 5);
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_comes_to_say_the_same_ends_it_too() {
+    fn declaring_the_same_count_clears_a_manual_scale() {
         let mut sample = Sample::with(&["n1"], &web(3));
         scale(&mut sample, Some(5));
         let same = Command::Apply { at: time(8), spec: Box::new(web(5)), expect: None };
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_a_way_back() {
+    fn a_manual_scale_can_be_reset() {
         let mut sample = Sample::with(&["n1"], &web(3));
         assert_eq!(refusal(scale(&mut sample, None)), "web is not scaled manually: it has the 3 of its spec");
         scale(&mut sample, Some(5));

@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn tells_what_was_applied() {
+    fn an_apply_emits_events() {
         let mut sample = settled();
         sample.apply(&web("b", 2));
         let reported: Vec<_> = sample.state.events.iter().rev().take(2).map(|event| event.message()).collect();
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_beside_a_services_own_replicas_and_is_about_to_end_does_not_become_one() {
+    fn a_stopping_extra_replica_does_not_become_a_regular_one() {
         let with_surge = |version: &str, replicas| {
             let mut spec = web(version, replicas);
             let update = &mut spec.services.get_mut("web").unwrap().update;
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_to_be_replaced_and_was_not_yet_is_decided_anew() {
+    fn pending_replacements_are_decided_again() {
         let mut sample = settled();
         sample.apply(&web("b", 2));
         sample.step("b", RolloutStep::Advance { indexes: [0, 1].map(ReplicaIndex::new).into() });
@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_that_failed_is_tried_again_only_if_its_spec_changes() {
+    fn a_failed_revision_is_retried_only_if_its_spec_changes() {
         let mut sample = settled();
         sample.apply(&web("b", 2));
         sample.step("b", RolloutStep::Fail { reason: "it crashed".into() });
@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn declaring_the_good_revision_after_a_rollback_makes_it_the_wanted_one() {
+    fn declaring_the_good_revision_after_a_rollback_makes_it_the_desired_one() {
         let mut sample = settled();
         sample.apply(&web("b", 2));
         sample.step("b", RolloutStep::Fail { reason: "it crashed".into() });
@@ -363,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_without_replicas_goes_with_its_spec() {
+    fn a_service_without_replicas_is_deleted_with_its_spec() {
         let mut sample = Sample::with(&NODES, &web("a", 2));
         sample.apply(&spec(&NODES, &[]));
         assert!(sample.state.services.is_empty());

@@ -56,7 +56,7 @@ mod tests {
     use crate::state::sample::{Sample, spec};
 
     #[test]
-    fn packages_stay_as_long_as_something_can_go_back_to_them() {
+    fn packages_are_retained_while_a_rollback_may_need_them() {
         let path = |letter: &str| -> StorePath {
             let hash = letter.repeat(32);
             let rest = letter.repeat(20);

@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_spec_that_was_planned_against_another_is_refused_and_told_what_came_between() {
+    fn a_stale_plan_is_rejected_with_the_intervening_applies() {
         let mut sample = Sample::with(&NODES, &web("a"));
         sample.apply(&web("b"));
         sample.apply(&spec(&NODES, &[("web", "b", 2), ("api", "a", 1)]));
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn that_there_is_none_yet_may_be_expected() {
+    fn a_precondition_can_expect_no_spec() {
         let mut sample = Sample::default();
         assert!(matches!(apply(&mut sample, &web("b"), on(Some(&web("a")))), Applied::Outdated(_)));
         assert!(matches!(apply(&mut sample, &web("a"), on(None)), Applied::Done(_)));
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_in_force_already_is_not_outdated() {
+    fn the_applied_spec_is_never_outdated() {
         let mut sample = Sample::with(&NODES, &web("a"));
         assert!(matches!(apply(&mut sample, &web("a"), on(None)), Applied::Unchanged(_)));
     }

@@ -147,7 +147,7 @@ fn issue(authority: &CertificateAuthority, identity: Identity, now: Timestamp) -
 }
 
 #[test]
-fn a_join_token_is_good_once_for_what_it_says_and_for_a_time() {
+fn a_join_token_is_single_use_scoped_and_expires() {
     let (mut cluster, _) = Cluster::new();
     let token = cluster.join_token(JoinRole::Node, Some("n1"));
     let step = cluster.enroll(&token, "a", Identity::Server(name("n1")));
@@ -216,7 +216,7 @@ fn certificates_count_from_the_first_one_on() {
 }
 
 #[test]
-fn a_certificate_that_was_forged_with_the_authoritys_key_is_for_another_key() {
+fn a_certificate_forged_with_the_ca_key_fails_key_pinning() {
     let (mut cluster, _) = Cluster::new();
     let own = cluster.join("n1");
     cluster.now += Millis::new(1_000);
@@ -288,7 +288,7 @@ fn a_restored_cluster_learns_keys_before_a_rotation() {
 }
 
 #[test]
-fn a_node_that_was_never_heard_of_is_removed() {
+fn a_node_that_never_sent_a_heartbeat_can_be_removed() {
     let remove = |cluster: &mut Cluster| {
         let at = cluster.now;
         let action = NodeAction::Remove;
@@ -302,7 +302,7 @@ fn a_node_that_was_never_heard_of_is_removed() {
 }
 
 #[test]
-fn a_cluster_that_begins_anew_has_one_server_and_learns_keys_again() {
+fn a_restored_cluster_has_one_server_and_relearns_keys() {
     let (mut cluster, _) = Cluster::new();
     let first = cluster.join("n1");
     let token = cluster.join_token(JoinRole::Server, None);

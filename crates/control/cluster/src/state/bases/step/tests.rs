@@ -3,7 +3,7 @@ use crate::state::sample::{Sample, name, spec, time};
 use crate::state::{Applied, Command};
 
 #[test]
-fn nodes_are_asked_anew_where_a_rollout_is_retried_by_a_server_whose_clock_is_behind() {
+fn a_retry_requests_the_switch_again_even_if_the_clock_is_behind() {
     let mut declared = spec(&["n1"], &[]);
     let system = "/nix/store/00000000000000000000000000000000-nixos-system".parse().unwrap();
     declared.bases.insert(name("std"), Base { system: Some(system), ..Base::default() });

@@ -7,7 +7,7 @@ use crate::state::sample::time;
 use crate::state::trust::sso::MAX_SESSIONS_PER_USER;
 
 #[test]
-fn tokens_of_people_end_are_rotated_and_revoked() {
+fn user_tokens_expire_and_can_be_rotated_and_revoked() {
     let (mut cluster, admin) = Cluster::new();
     let signer = cluster.trust().mark.unwrap().signer;
     let new = || UserToken::generate(signer).unwrap();
