@@ -38,7 +38,7 @@ impl Agent {
     const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(250);
     /// The timeout of a request.
     const REQUEST_TIMEOUT: Duration = Duration::from_millis(375);
-    /// The pause before another server is asked.
+    /// The delay before trying another server.
     const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
     /// Creates the agent of a machine that has no work yet.

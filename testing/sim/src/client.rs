@@ -52,7 +52,7 @@ impl Client {
     const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
     /// The number of servers that are tried for one write.
     const MAX_ATTEMPTS: usize = 6;
-    /// The pause before the next server is tried.
+    /// The delay before trying the next server.
     const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
     /// Performs random actions until `over` is true.
@@ -100,7 +100,7 @@ impl Client {
             }
         }
         loop {
-            // Each attempt needs another spec, because a spec that was refused once must never come into force.
+            // Each attempt needs a different spec, because a spec that was rejected once must never be applied.
             let spec = self.last_spec();
             if self.apply(spec).await {
                 return;
@@ -275,8 +275,7 @@ impl Client {
         }
     }
 
-    /// Moves the volumes of the store to a random node, or cancels their move. Deletes those that were left behind, which
-    /// could stand in the way of later moves.
+    /// Moves the volumes of the store to a random node, or cancels their move. Deletes orphaned ones, which could block later moves.
     async fn move_volumes(&mut self) {
         let handle = async |server: Arc<Server>| server.read().await;
         let Ok(Ok(state)) = self.hub.request(self.site, &self.current, Self::REQUEST_TIMEOUT, handle).await else {

@@ -27,7 +27,7 @@ pub(crate) enum Fault {
     FullDisk(usize),
     /// The machine of an agent loses power.
     PowerCut(usize),
-    /// An agent ends as in an upgrade, and another one takes over.
+    /// An agent exits for an upgrade, and a new one takes over.
     Upgrade(usize),
     /// A replica's process crashes.
     ProcessCrash(usize),

@@ -31,7 +31,7 @@ impl History {
         reads.floor()
     }
 
-    /// Records that a spec has been in force since `version`.
+    /// Records that a spec was applied at `version`.
     pub(crate) fn applied(&self, hub: &Hub, floor: StateVersion, version: StateVersion, spec: Spec) {
         let inner = &mut *self.lock();
         inner.reads.record(version);

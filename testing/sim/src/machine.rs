@@ -22,7 +22,7 @@ pub(crate) struct Machine {
     pub(crate) processes: BTreeMap<ReplicaId, Process>,
     /// The volumes on its disk.
     pub(crate) disk: Disk,
-    /// The end of the lease for singletons.
+    /// The expiry of the singleton lease.
     pub(crate) fence: Option<Instant>,
     pub(crate) system: System,
     pub(crate) contact: Contact,
@@ -32,16 +32,16 @@ pub(crate) struct Machine {
     pub(crate) restarted: Option<Vec<ReplicaId>>,
 }
 
-/// The state of an agent, which may end while its machine keeps running.
+/// The state of an agent, which may exit while its machine keeps running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AgentState {
     Running,
-    /// It will end after its next heartbeat, which announces this.
+    /// It exits after announcing this in its next heartbeat.
     Ending,
     Ended,
 }
 
-/// The time for which one server has answered all heartbeats, in milliseconds since the start of the run.
+/// The span in which one server has acknowledged all heartbeats, in milliseconds since the start of the run.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Contact {
     pub(crate) server: usize,

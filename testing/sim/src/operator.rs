@@ -25,7 +25,7 @@ pub(crate) struct Operator {
 impl Operator {
     /// The time that a change may take. It is longer than any fault.
     const WAIT_TIMEOUT: Duration = Duration::from_secs(70);
-    /// The pause between two attempts or looks.
+    /// The retry and poll interval.
     const PAUSE: Duration = Duration::from_millis(100);
 
     /// Makes random changes: none in most runs, and in some runs one for each of the first servers.

@@ -6,9 +6,9 @@ use icefield_spec::{Millis, Revision, SecretVersion, Unit};
 
 /// The time from a process's start until it is healthy, in milliseconds.
 const WARM_UP: u64 = 250;
-/// The time from the start to the end of a version that crashes, in milliseconds.
+/// The time until a crashing version exits, in milliseconds.
 const CRASH_AFTER: u64 = 150;
-/// The time from the end of a process to its next start, in milliseconds.
+/// The delay between an exit and the restart, in milliseconds.
 const RESTART_BACKOFF: u64 = 300;
 /// The run time of a process that runs once, in milliseconds.
 const RUN: u64 = 600;

@@ -9,7 +9,7 @@ use crate::hub::Hub;
 use crate::network::Site;
 use crate::server::{Rejection, Server};
 
-/// Sends requests from a site to the servers. Any server can answer them, or name the leader that can.
+/// Sends requests from a site to the servers. Each server handles them or redirects to the leader.
 #[derive(Debug, Clone)]
 pub(crate) struct Requester {
     pub(crate) hub: Arc<Hub>,
@@ -20,7 +20,7 @@ impl Requester {
     /// The timeout of a request.
     const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
-    /// Asks `servers` (URLs) one after the other until the leader has answered. Returns `None` if it does not.
+    /// Tries `servers` (URLs) in order until the leader responds. Returns `None` if it does not.
     pub(crate) async fn ask_leader<T, F>(
         &self,
         servers: &[String],

@@ -32,7 +32,7 @@ const BOUND: Duration = Duration::from_secs(60);
 pub struct Setup {
     /// True if disks really sync the data that they report as synced.
     pub honest_disks: bool,
-    /// True if a server confirms that it still leads before it answers a read.
+    /// True if a server confirms its leadership before it serves a read.
     pub confirmed_reads: bool,
     /// True if servers wait until the leases of singletons that they have promised to a node are over.
     pub kept_promises: bool,

@@ -64,7 +64,7 @@ pub(crate) struct Reply {
     pub(crate) fence: Option<Duration>,
     /// The revision of its list of servers.
     pub(crate) servers: Revision,
-    /// The number of the server that answers.
+    /// The number of the responding server.
     pub(crate) server: usize,
 }
 
@@ -145,8 +145,8 @@ impl Server {
         tokio::spawn(async move { group.shutdown().await });
     }
 
-    /// Answers a Raft message of the server `from`, if this server knows it as a member of the group. There are no
-    /// certificates here, so there is no key to compare.
+    /// Handles a Raft RPC from the server `from`, if it is a known member. The simulation has no certificates, so there is no key to
+    /// compare.
     pub(crate) async fn answer(&self, from: &Name, message: &Message, body: Bytes) -> Result<Bytes, String> {
         if !self.peer_reports.may_speak(&self.group, from, Timestamp::EPOCH, None).await {
             return Err("restricted to members of the Raft group".into());
@@ -200,8 +200,8 @@ impl Server {
         Ok(Reply { generation, fence, servers: self.roster().await.revision, server: self.number })
     }
 
-    /// Returns the time for which a node that was just heard of may run its singletons. If `kept_promises` is false,
-    /// this is much longer than the server will wait.
+    /// Returns the singleton lease for a node that has just sent a heartbeat. If `kept_promises` is false, this is much longer than the
+    /// server will wait.
     async fn promise(&self, node: &Name) -> Option<Duration> {
         let fence = self.leading.promise(node).await.ok()?.fence;
         let more = if self.setup.kept_promises { 1 } else { 100 };
@@ -213,7 +213,7 @@ impl Server {
         Ok(self.read().await?.offered_plan(node))
     }
 
-    /// Returns the values of the secrets that a node's plan names, by version number. They are not encrypted here.
+    /// Returns the values of the secrets in a node's config, by version. They are not encrypted here.
     pub(crate) async fn secrets(&self, node: &Name) -> Result<BTreeMap<SecretVersion, String>, Rejection> {
         let state = self.read().await?;
         let given = view::secrets_of(&state, node).into_iter();
@@ -238,7 +238,7 @@ impl Server {
         self.group.propose(command.clone()).await.map_err(|error| self.refusal(error))
     }
 
-    /// True if this server believes that it leads.
+    /// True if this server believes that it is the leader.
     pub(crate) fn leads(&self) -> bool {
         matches!(*self.group.leader().borrow(), Leader::Me(_))
     }

@@ -48,9 +48,9 @@ pub(crate) struct SystemView {
     pub(crate) is_changing: bool,
     /// True if the last request is finished, with success or without.
     pub(crate) is_settled: bool,
-    /// True if the machine runs the requested system and has proved itself with it.
+    /// True if the machine runs the requested system and has become ready.
     pub(crate) is_active: bool,
-    /// The time of the last request that it has taken up.
+    /// The time of the last request that it has applied.
     pub(crate) asked: Timestamp,
     pub(crate) running: StorePath,
 }
@@ -138,7 +138,7 @@ impl System {
         Power::Stays
     }
 
-    /// Takes up a request. If the last change is not confirmed yet, it is undone first.
+    /// Applies a request. An unconfirmed earlier switch is rolled back first.
     fn apply_request(&mut self, wanted: &PlannedSystem, generation: GenerationNumber, now: u64) {
         if let Some(current) = self.wanted.as_mut().filter(|current| current.asked == wanted.asked) {
             current.clone_from(wanted);

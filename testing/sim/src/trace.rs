@@ -30,7 +30,7 @@ impl Trace {
         u64::try_from(self.start.elapsed().as_millis()).unwrap_or(u64::MAX)
     }
 
-    /// Records an event with a description, for people who look at a failure.
+    /// Records an event with a description, for debugging a failure.
     pub(crate) fn note(&self, text: impl Into<String>) {
         let text = format!("{:>7} ms  {}", self.elapsed(), text.into());
         let mut inner = self.inner.lock();

@@ -30,7 +30,7 @@ impl Transport for SimTransport {
         let name = message.to.name.clone();
         let failed = move |reason: &str| TransportError { to: name, reason: reason.to_owned() };
         if let Some(to) = self.hub.find(&message.to.api) {
-            // The message is sent at once, and stays under way even if nobody waits for the response any longer.
+            // The message is sent at once, and stays in flight even if the caller stops waiting.
             if matches!(message.rpc, Rpc::Append | Rpc::PreVote | Rpc::Vote | Rpc::TransferLeader)
                 && self.hub.network.duplicates()
             {

@@ -20,7 +20,7 @@ pub struct EndpointTable {
     names: Arc<BTreeSet<ServiceName>>,
     /// The same as JSON. It is written once, because every agent may need it.
     encoded_names: Arc<RawValue>,
-    /// The last directories before this one, each with the way from it to `names`, the newest last.
+    /// Recent earlier directories, each with its delta to `names`, newest last.
     earlier: Arc<Vec<(Revision, NameChanges)>>,
     /// The versions of each service's endpoints, the newest last.
     lists: OrdMap<ServiceName, Vec<Arc<Endpoints>>>,
@@ -99,7 +99,7 @@ impl EndpointTable {
         }
     }
 
-    /// Returns true if only the services that somebody asks for are kept.
+    /// Returns true if only requested services are cached.
     pub fn is_on_demand(&self) -> bool {
         self.on_demand
     }

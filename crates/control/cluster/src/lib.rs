@@ -13,7 +13,7 @@
 //!
 //! # Words
 //!
-//! - **evacuation**: the start of an *unreachable* node's ordinary replicas elsewhere before its lease has expired. It can be taken back.
+//! - **evacuation**: rescheduling the ordinary replicas of an *unreachable* node before its lease expires. It can be reverted.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type))]
 

@@ -108,8 +108,8 @@ pub fn restore(
 /// Turns the directory of a server whose peers are gone for good into that of a new group with this server alone. `copy`
 /// receives an unchanged copy of the directory's files.
 ///
-/// Entries that a majority had committed but this server had not received are lost. Entries that this server had
-/// received but that were not committed yet come into force.
+/// Entries that a quorum had committed but this server had not received are lost. Entries that this server had received but that were not
+/// committed yet are applied.
 pub fn recover(
     disk: &Arc<dyn Disk>,
     api: &str,

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 /// The origin of a file in another format.
 pub(super) enum Mismatch {
-    /// A newer program, with this format version.
+    /// A newer release, with this format version.
     Newer(u64),
     /// A development build from before the first release.
     Unreleased,

@@ -34,12 +34,12 @@ use super::types::{Raft, since_quorum_ack};
 use super::{voters};
 use crate::blocking::{blocking};
 
-/// The settings with which a server takes part in a group.
+/// A server's configuration as a member of a Raft group.
 #[derive(Debug, Clone)]
 pub struct GroupConfig {
     /// This server's name.
     pub name: String,
-    /// The way to get into a group if the server is in none.
+    /// The bootstrap mode, used if the server is not in a group yet.
     pub start: Start,
     /// The disk for the log and the snapshot.
     pub disk: Arc<dyn Disk>,
@@ -49,7 +49,7 @@ pub struct GroupConfig {
     pub timings: Timings,
 }
 
-/// The reason why a server could not start to take part in its group.
+/// An error from starting a server's Raft group.
 #[derive(Debug, thiserror::Error)]
 pub enum GroupError {
     /// The server's directory cannot be used.
@@ -94,7 +94,7 @@ pub struct Group {
     members: watch::Receiver<LogIndex>,
     failure: watch::Receiver<Option<String>>,
     full: watch::Receiver<Option<DiskFull>>,
-    /// True while another server should lead.
+    /// True while this server is stepping down.
     pub(super) stepping_down: watch::Receiver<bool>,
     /// True once the other servers have said that this one is no longer a member.
     left: watch::Sender<bool>,
@@ -107,7 +107,7 @@ impl Group {
     /// The maximum size of a plain heartbeat, in bytes. A larger message contains data that must be written.
     const MAX_HEARTBEAT: usize = 512;
 
-    /// Opens the directory and starts to take part in the group.
+    /// Opens the data directory and starts Raft.
     ///
     /// The first start forms the group. All founders know the same members, so forming it twice is the same as forming
     /// it once. After a restart, the server continues where it was.
@@ -261,7 +261,7 @@ impl Group {
         self.proposer.propose(&self.with_clock_error(command.into())).await
     }
 
-    /// Does the same for a command that a client has asked for, but refuses it if too many commands are waiting.
+    /// Proposes a client's command, but rejects it if the queue is full.
     pub async fn try_propose(&self, proposal: Proposal) -> Result<Applied, ProposeError> {
         self.check_space()?;
         if let Err(refusal) = self.state().await.check_required_version(&proposal.command) {
@@ -293,8 +293,7 @@ impl Group {
         group == self.label.group && to == self.name
     }
 
-    /// Answers a message from another server of the group. `group` and `to` are the group and the server that it is
-    /// addressed to.
+    /// Handles an RPC from another member. `group` and `to` identify its intended recipient.
     pub async fn answer(&self, rpc: Rpc, group: &str, to: &str, body: Bytes) -> Result<Vec<u8>, RpcError> {
         if !self.is_addressed_here(group, to) {
             return Err(RpcError::Misdirected);
@@ -330,7 +329,7 @@ impl Group {
         drop(self.left.subscribe().wait_for(|left| *left).await);
     }
 
-    /// Stops taking part in the group. When this returns, another server process may use the directory.
+    /// Shuts Raft down. When this returns, another server process may use the directory.
     pub async fn shutdown(&self) {
         const TIMEOUT: Duration = Duration::from_secs(3);
         let tasks = std::mem::take(&mut *self.tasks.lock());

@@ -1,4 +1,4 @@
-//! A follower's view of its leader's silence, corrected for its own stalls.
+//! A follower's failure detector for its leader, corrected for its own stalls.
 //!
 //! On a busy or suspended machine, a follower misses heartbeats that were sent in time, or that an equally starved leader sends a
 //! moment later. Raft's timers would start an election then. So silence is counted in ticks, which a stall drops, as etcd does. And
@@ -53,7 +53,7 @@ impl LeaderContact {
         }
     }
 
-    /// Returns true if the leader's silence is too long to be this server's own fault.
+    /// Returns true if the leader has been unreachable for too long to blame a stall of this server.
     pub(super) fn is_missing(&self) -> bool {
         let silence = self.lock();
         silence.observed >= self.timings.lease + silence.penalty

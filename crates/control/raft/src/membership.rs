@@ -15,7 +15,7 @@ use super::transport::Message;
 /// The maximum number of servers in a group: more make it slower and no safer.
 const MAX_SERVERS: usize = 7;
 
-/// The timeout for a server to answer that it is running.
+/// The timeout of a liveness probe.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A member of the group.
@@ -57,13 +57,13 @@ pub enum MembershipError {
     /// The server is the only one with a vote.
     #[error("{0} is the only voter; join another server before you remove it")]
     Last(String),
-    /// Too few of the remaining servers answer to form a majority.
+    /// Too few of the remaining servers are reachable to form a quorum.
     #[error("the remaining servers would have no quorum: only {} of the {needed} needed respond ({}); start the others first, or use \
      --force if they are permanently gone", alive.len(), alive.join(", "))]
     NoQuorum {
-        /// The names of the servers that answer.
+        /// The names of the reachable servers.
         alive: Vec<String>,
-        /// The number of servers that must answer.
+        /// The quorum size.
         needed: usize,
     },
     /// The servers did not agree on the change.
@@ -117,7 +117,7 @@ impl Group {
     pub fn check_addition(&self, member: &Member) -> Result<Option<u64>, MembershipError> {
         let member_infos = self.member_infos();
         if let Some(info) = member_infos.iter().find(|info| info.member.name == member.name) {
-            // A server that was added but stopped before it could store its number asks again.
+            // A server that was added but stopped before it could store its number is retrying.
             if !info.votes && info.member == *member {
                 return Ok(Some(info.number));
             }
@@ -157,7 +157,7 @@ impl Group {
         self.change(ChangeMembers::SetNodes([(info.number, member)].into())).await
     }
 
-    /// Fails as [`Self::remove`] would, and changes nothing. Returns the server's seat.
+    /// A dry run of [`Self::remove`]. Returns the server's membership.
     pub async fn check_removal(&self, name: &str, force: bool) -> Result<MemberInfo, MembershipError> {
         let member_infos = self.member_infos();
         let info = find(&member_infos, name)?;
@@ -178,8 +178,7 @@ impl Group {
         Ok(info.clone())
     }
 
-    /// Removes a server. Unless `force` is true, this fails if too few of the remaining servers answer to form a
-    /// majority.
+    /// Removes a server. Unless `force` is true, this fails if the remaining reachable servers cannot form a quorum.
     pub async fn remove(&self, name: &str, force: bool) -> Result<(), MembershipError> {
         let info = self.check_removal(name, force).await?;
         if !info.votes {
@@ -200,20 +199,20 @@ impl Group {
         Ok(())
     }
 
-    /// Returns the names of the servers that answer.
+    /// Returns the names of the reachable servers.
     pub async fn alive(&self, member_infos: &[&MemberInfo]) -> Vec<String> {
         let answers = self.probe_alive(member_infos).await;
         member_infos.iter().zip(answers).filter_map(|(info, answer)| answer.map(|_| info.member.name.clone())).collect()
     }
 
-    /// Asks all servers of the group for their condition; `None` stands for a server that does not answer.
+    /// Probes the health of all members; `None` stands for an unreachable server.
     pub async fn probe_all(&self) -> Vec<(MemberInfo, Option<ServerPresence>)> {
         let member_infos = self.member_infos();
         let answers = self.probe_alive(&member_infos.iter().collect::<Vec<_>>()).await;
         member_infos.into_iter().zip(answers).collect()
     }
 
-    /// Asks servers for their condition; `None` stands for a server that does not answer.
+    /// Probes the health of servers; `None` stands for an unreachable one.
     async fn probe_alive(&self, member_infos: &[&MemberInfo]) -> Vec<Option<ServerPresence>> {
         let ask = |info: &&MemberInfo| {
             let message =
@@ -230,8 +229,7 @@ impl Group {
     }
 
     async fn change(&self, change: ChangeMembers<u64, Member>) -> Result<(), MembershipError> {
-        /// The timeout for the other servers to agree. Raft itself waits until it hears of another leader, which may be
-        /// for ever.
+        /// The timeout for committing the change. Raft itself waits until it learns of another leader, which may never happen.
         const TIMEOUT: Duration = Duration::from_secs(30);
         let changed = tokio::time::timeout(TIMEOUT, self.raft.change_membership(change, false)).await;
         let silent = |_| MembershipError::Failed("no quorum; the change may still commit once quorum is restored".into());

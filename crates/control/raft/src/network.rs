@@ -82,8 +82,8 @@ impl Peer {
         self.client.send(rpc, vec![body], option.hard_ttl()).await.map_err(unreachable)
     }
 
-    /// Repeats a message once per heartbeat interval, and returns the first response. Raft sends no heartbeat while one is under way,
-    /// so one lost message or one slow response would otherwise cost a leader its followers.
+    /// Resends a message once per heartbeat interval, and returns the first response. Raft sends no heartbeat while one is in flight, so
+    /// one lost message or slow response would otherwise cost a leader its followers.
     async fn send_hedged(&self, body: Bytes) -> Result<StreamAppendResult<TypeConfig>, AnyError> {
         let interval = self.network.heartbeat;
         let mut sent = FuturesUnordered::new();

@@ -1,4 +1,4 @@
-//! The responses that servers give to others that ask for their condition.
+//! Health probes between servers.
 
 use bytes::Bytes;
 use icefield_api::{ClusterVersion, FullDisk, ServerPresence};
@@ -13,7 +13,7 @@ impl Group {
         ServerPresence { supports: ClusterVersion::SUPPORTED, disk }
     }
 
-    /// Answers another server that asks for this one's condition.
+    /// Handles another server's health probe.
     pub(super) fn handle_alive(&self, request: &Bytes) -> Result<Vec<u8>, RpcError> {
         self.probes.receive(request);
         serde_json::to_vec(&self.presence()).map_err(|error| RpcError::Stopped(error.to_string()))

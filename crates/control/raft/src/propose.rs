@@ -21,16 +21,16 @@ pub enum ProposeError {
     /// This server does not lead. The command was not applied.
     #[error("not the leader")]
     NotLeader,
-    /// The leader changed, or most servers do not answer. The command may or may not have been applied.
+    /// The leader changed, or quorum was lost. The command may or may not have been applied.
     #[error("timed out waiting for the commit; the change may or may not have been applied")]
     Unknown,
-    /// Most servers do not answer, so this server does not know whether it still leads. The command was not applied.
+    /// There is no quorum, so this server cannot confirm its leadership. The command was not applied.
     #[error("no quorum: most servers are unreachable")]
     Unconfirmed,
     /// This server's disk is nearly full. The command was not applied.
     #[error(transparent)]
     Full(#[from] DiskFull),
-    /// Too many commands are already waiting, so this one was refused.
+    /// The proposal queue is full, so the command was rejected.
     #[error("the proposal queue is full")]
     Overloaded,
     /// This server's Raft has stopped.
@@ -54,8 +54,7 @@ struct PendingProposal {
 impl Proposer {
     /// The timeout for a command to be applied.
     const TIMEOUT: Duration = Duration::from_secs(8);
-    /// The maximum number of waiting commands. Beyond it, this server's own commands wait for a place, and those of
-    /// clients are refused.
+    /// The capacity of the proposal queue. When it is full, this server's own commands wait, and those of clients are rejected.
     const QUEUE: usize = 4_096;
     /// The maximum number of commands in one entry.
     const MAX_COMMANDS: usize = 1_024;
@@ -78,7 +77,7 @@ impl Proposer {
         Self::applied(answer).await
     }
 
-    /// Does the same, but refuses the command if too many are waiting.
+    /// Proposes a command, but rejects it if the queue is full.
     pub(super) async fn try_propose(&self, proposal: &Proposal) -> Result<Applied, ProposeError> {
         let (waiting, answer) = waiting(proposal)?;
         self.queue.try_send(waiting).map_err(|error| match error {

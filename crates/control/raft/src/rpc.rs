@@ -19,7 +19,7 @@ pub enum Rpc {
     TransferLeader,
     /// Replaces the receiver's state with a snapshot.
     Snapshot,
-    /// Asks for the receiver's condition.
+    /// Probes the receiver's health.
     Alive,
     /// Tells the receiver that it is no longer a member of the group.
     Removed,

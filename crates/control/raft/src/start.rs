@@ -2,7 +2,7 @@ use super::members::InitialMembers;
 use super::timings::Timings;
 use super::types::Raft;
 
-/// The way a server gets into a group. A server that has data already is in a group, and continues there.
+/// The bootstrap mode of a server. One that already has data resumes in its group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Start {
     /// The server forms a new group with these servers, of which it is one. Each of them is started with the same list.

@@ -17,8 +17,8 @@ use crate::blocking::blocking;
 
 /// The state as readers see it.
 ///
-/// A reader holds on to the state while it computes; meanwhile, the next change is made to a copy. So neither waits for
-/// the other longer than one change or one copy takes.
+/// It is copy-on-write: while a reader holds the state, the next change goes to a copy. So neither blocks the other for longer than one
+/// change or one copy.
 #[derive(Debug, Clone)]
 pub(super) struct Shared {
     state: Arc<RwLock<Arc<State>>>,
@@ -73,7 +73,7 @@ impl Machine {
     /// Entries with more bytes of commands than this are applied on another thread, so that they do not hold up other
     /// tasks.
     const LARGE: usize = 64 << 10;
-    /// The number of nodes above which that holds for all entries, because a short command can change the plan of every node.
+    /// The number of nodes above which that holds for all entries, because a short command can change the config of every node.
     const MANY_NODES: usize = 500;
 
     /// Loads the state from the snapshot in `file`, or starts with an empty one if there is none.
@@ -127,7 +127,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         self.position = position;
         self.shared.publish(version);
         self.shared.bytes.send_modify(|bytes| *bytes += size as u64);
-        // Last, so that whoever gets a response can read its effect.
+        // Respond last, so that clients can read their own writes.
         for (responder, applied) in responders.into_iter().zip(applied) {
             if let Some(responder) = responder {
                 responder.send(applied);
@@ -162,7 +162,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 }
 
-/// Makes a snapshot of the state as it was when the builder was made.
+/// Builds a snapshot of the state as of the builder's creation.
 #[derive(Debug)]
 pub(super) struct Builder {
     position: Position,

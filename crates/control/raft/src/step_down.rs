@@ -67,14 +67,14 @@ pub(super) async fn send_probes(own: u64, network: Network, leader: watch::Recei
     }
 }
 
-/// The task that decides when another server should lead.
+/// The task that decides when the leader should step down.
 pub(super) struct StepDown {
     pub(super) raft: Raft,
     /// The index of the newest entry on the disk.
     pub(super) flushed: Arc<AtomicU64>,
     pub(super) probes: Arc<Probes>,
     pub(super) full: watch::Receiver<Option<DiskFull>>,
-    /// Publishes true while this server neither leads nor stands for election.
+    /// Publishes true while this server neither acts as the leader nor campaigns.
     pub(super) stepping_down: watch::Sender<bool>,
 }
 

@@ -11,9 +11,9 @@ pub struct Timings {
     /// The shortest time between the end of the lease and the moment when a follower stands for election. Each follower
     /// draws a time for each campaign, between this and `lease`.
     pub election: Duration,
-    /// The number of log entries after a snapshot at which the next one is made.
+    /// The number of log entries between snapshots.
     pub snapshot_every: u64,
-    /// The number of bytes of commands after a snapshot at which the next one is made.
+    /// The number of bytes of commands between snapshots.
     pub snapshot_bytes: u64,
     /// The number of log entries before the snapshot that are kept, so that a server that was away for a moment needs
     /// no snapshot.

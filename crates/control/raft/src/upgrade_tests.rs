@@ -28,7 +28,7 @@ impl Transport for NoPeers {
     }
 }
 
-/// Restores a backup with this cluster version, and returns the only server once it leads.
+/// Restores a backup with this cluster version, and returns the only server once it is the leader.
 async fn leader_at(data: &TempDir, cluster_version: ClusterVersion) -> Result<Group, RestoreError> {
     let disk: Arc<dyn Disk> = Arc::new(DirectoryDisk::open(data.path().into()).unwrap());
     let backup = snapshot::encode(&Position::default(), &State { cluster_version, ..State::default() }).unwrap();

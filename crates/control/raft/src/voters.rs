@@ -20,9 +20,8 @@ pub(super) fn voters(raft: &Raft) -> impl Iterator<Item = u64> + use<> {
     voters.into_iter()
 }
 
-/// While this server leads, gives learners their vote once they have caught up and have the cluster key, and completes
-/// changes that another leader has begun. A leader without the cluster key could neither open secrets nor issue
-/// certificates.
+/// On the leader, promotes learners to voters once they have caught up and have the cluster key, and completes membership changes that an
+/// earlier leader began. A leader without the cluster key could neither decrypt secrets nor issue certificates.
 pub(super) async fn promote(raft: Raft, shared: Shared, every: Duration) {
     let mut metrics = raft.metrics();
     loop {

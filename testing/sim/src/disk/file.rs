@@ -8,7 +8,7 @@ use crate::rng::Rng;
 /// The sector size of the disk, in bytes. After a crash, each sector has either its old or its new content.
 const SECTOR: usize = 512;
 
-/// A file, with the content that its server sees and the content that is surely on the disk.
+/// A file, with its visible content and its durable content.
 #[derive(Debug)]
 pub(crate) struct SimFile {
     content: Mutex<Content>,

@@ -1,4 +1,4 @@
-//! An acknowledged write stays, in an order that agrees with real time. A refused write never takes effect.
+//! Acknowledged writes are durable and linearizable. A rejected write never takes effect.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,4 @@
-//! A rollback of a base goes to the last system that all nodes had proved themselves with, and ends with all nodes
-//! there.
+//! A base rolls back to the last system on which all nodes became ready, and all nodes end up on it.
 
 use std::collections::BTreeMap;
 

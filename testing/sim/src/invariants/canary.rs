@@ -1,5 +1,4 @@
-//! Canaries come first: no other node gets a new system before the declared number of canaries have proved themselves
-//! with it.
+//! Canaries come first: no other node gets a new system before the declared number of canaries are ready on it.
 
 use std::collections::BTreeMap;
 
@@ -57,8 +56,7 @@ fn asked(record: &BaseRecord) -> usize {
     of_it.filter(|asked| asked.asked >= record.rollout.started).count()
 }
 
-/// Returns the number of nodes that have proved themselves with the system. It includes nodes that were asked for it in
-/// an earlier rollout.
+/// Returns the number of nodes that are ready on the system, including those switched by an earlier rollout.
 fn proven(record: &BaseRecord) -> usize {
     record.nodes.values().filter(|asked| asked.system == record.target && asked.progress.is_ready_long_enough()).count()
 }

@@ -1,5 +1,5 @@
-//! A drain, by a person or for a system's restart, moves no replica away if fewer replicas than required keep serving.
-//! As many may be missing as the service's rollouts allow, but at least one.
+//! A drain, whether manual or for a reboot, never evicts a replica if too few would keep serving. As many may be unavailable as the
+//! service's rollouts allow, but at least one.
 
 use icefield_cluster::State;
 use icefield_placement::ReplicaId;
@@ -33,7 +33,7 @@ pub(crate) fn check(availability: &Availability, state: &State) -> Result<(), St
 fn left(availability: &Availability, before: &State, after: &State, service: &ServiceName) -> Option<ReplicaId> {
     let mut serving = availability.serving(before, service);
     serving.find_map(|(replica, assignment, well)| {
-        // One that is taken back by a node where it still serves does not go down.
+        // A replica that returns to a node where it still serves does not go down.
         let goes_down = || !availability.serving(after, service).any(|(serving, ..)| serving == replica);
         let has_left = has_left(after, &replica, &assignment.node) && goes_down();
         (has_left && availability.surely_served(well, after, &replica)).then_some(replica)

@@ -1,4 +1,4 @@
-//! No machine restarts for its system while replicas run on it that could leave, unless a person has uncordoned the node meanwhile.
+//! No machine reboots into a new system while it runs replicas that could be evicted, unless a user has uncordoned it meanwhile.
 
 use icefield_cluster::State;
 use icefield_placement::ReplicaId;

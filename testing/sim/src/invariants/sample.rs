@@ -50,7 +50,7 @@ impl Fleet {
         self.done(Command::Base { at: Timestamp::from_millis(1), base: name("std"), to: None, seen: None, step });
     }
 
-    /// Records that a node of the first base has proved itself.
+    /// Marks a node of the first base as ready.
     pub(crate) fn prove(&mut self, at: usize) {
         let step = BaseStep::MarkReady { node: node_name(at) };
         self.done(Command::Base { at: Timestamp::from_millis(1), base: name("std"), to: None, seen: None, step });

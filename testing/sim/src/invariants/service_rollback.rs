@@ -1,4 +1,4 @@
-//! A rollback goes to the last revision that all replicas had proved themselves with, and ends with all replicas there.
+//! A service rolls back to the last revision on which all replicas became ready, and all replicas end up on it.
 
 use icefield_api::RolloutState;
 use icefield_cluster::State;

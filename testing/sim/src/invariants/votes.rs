@@ -6,7 +6,7 @@ use icefield_raft::MemberInfo;
 
 pub(crate) const NAME: &str = "every joined server eventually becomes a voter";
 
-/// Compares the seats that `server` knows with the expected servers, whose URLs `members` has by name.
+/// Compares the membership that `server` knows with the expected `members`, which maps names to URLs.
 pub(crate) fn check(server: &str, member_infos: &[MemberInfo], members: &BTreeMap<String, String>) -> Result<(), String> {
     for (name, url) in members {
         let seat = member_infos.iter().find(|seat| seat.member.name == *name);

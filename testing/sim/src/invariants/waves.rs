@@ -1,7 +1,6 @@
 //! No more nodes of a base are changed at a time than its settings allow, and all of them are in one zone.
 //!
-//! The leader does not wait for a lost node. So a node that was lost counts again only once it has taken up its latest
-//! request and finished it.
+//! The leader does not wait for a lost node. So such a node counts again only once it has completed its latest switch.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -115,7 +115,7 @@ struct FailingFleet {
     hardware: Vec<Hardware>,
     /// The number of each machine's failures that are not repaired yet.
     failures: Vec<u32>,
-    /// The nodes as the leader saw them at the last rest; `None` if a machine has failed or returned since.
+    /// The leader's view of the nodes at the last convergence; `None` if a machine has failed or returned since.
     nodes: Option<Vec<NodeStatus>>,
     /// The replicas at the last look, with their machines.
     running: BTreeSet<(usize, ReplicaId)>,

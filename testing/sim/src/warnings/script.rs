@@ -1,4 +1,4 @@
-//! The failures of a run, and the errors that machines report before them or in vain.
+//! The failures of a run, and the hardware errors that precede them or are false alarms.
 
 use std::collections::BTreeMap;
 

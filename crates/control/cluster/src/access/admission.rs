@@ -25,7 +25,7 @@ pub fn check_admission(state: &State, spec: &Spec, namespaces: &BTreeSet<Name>) 
     Err(ErrorBody { code: ErrorCode::Forbidden, message, details })
 }
 
-/// Refuses a deployer of `namespaces` a session with a privileged service or job, unless the deployer could have declared it.
+/// Denies a deployer of `namespaces` a session in a privileged service or job, unless the deployer could have declared it.
 ///
 /// # Errors
 /// The response to send.
@@ -44,7 +44,7 @@ pub fn check_session(state: &State, name: &ServiceName, namespaces: &BTreeSet<Na
     Err(ErrorBody::new(ErrorCode::Forbidden, message))
 }
 
-/// Refuses a deployer of `namespaces` a rollback to a revision that needs a grant which the namespace does not have now.
+/// Denies a deployer of `namespaces` a rollback to a revision that needs a grant which the namespace no longer has.
 ///
 /// # Errors
 /// The response to send.
@@ -110,12 +110,11 @@ fn violations(state: &State, after: &Spec, namespaces: &BTreeSet<Name>) -> Vec<S
     found
 }
 
-/// Returns a complaint if `namespace` would have far more replicas than can ever be placed: looking for room for them
-/// keeps the leader busy.
+/// Returns a violation if `namespace` would have far more replicas than can ever be placed: trying to schedule them keeps the leader busy.
 fn too_many_replicas(before: Option<&Spec>, after: &Spec, namespace: &Name) -> Option<String> {
     /// The maximum number of replicas in a namespace without a replica quota.
     const MAX_REPLICAS: u64 = 10_000;
-    /// The maximum number of replicas beyond a quota; they wait for room.
+    /// The maximum number of replicas beyond a quota; they stay pending.
     const MAX_BEYOND_QUOTA: u64 = 100;
     let count = |spec: &Spec| -> u64 {
         let own = spec.services.values().filter(|service| service.namespace.as_ref() == Some(namespace));
@@ -134,7 +133,7 @@ fn is_same_unit(before: &Unit, unit: &Unit) -> bool {
     Unit { secrets: unit.secrets.clone(), used_ports: unit.used_ports.clone(), ..before.clone() } == *unit
 }
 
-/// Lists what a service or job asks for, and operators have not granted to its namespace.
+/// Lists the privileges that a service or job requests but its namespace has not been granted.
 fn missing_grants(quota: &Quota, rules: &Rules, unit: &Unit) -> Vec<String> {
     let mut missing = Vec::new();
     if let Some(privilege) = unit.privileges().first()

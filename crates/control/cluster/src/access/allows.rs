@@ -2,7 +2,7 @@ use icefield_api::{Access, ErrorCode, Role};
 
 use super::Caller;
 
-/// The refusal of a request that its caller may not make.
+/// An authorization failure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Denied {
     /// [`ErrorCode::Unauthenticated`] if the caller is unknown, [`ErrorCode::Forbidden`] if it is known and lacks the

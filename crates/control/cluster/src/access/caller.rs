@@ -17,7 +17,7 @@ pub enum Caller {
     Server(Name),
     /// A node.
     Node(Name),
-    /// A person or program with a user token.
+    /// A human or automated client with a user token.
     User {
         /// The user's name.
         name: Name,
@@ -39,7 +39,7 @@ pub struct Peer {
     pub presented: Credentials,
 }
 
-/// The credentials that the other end of a connection has shown.
+/// The credentials that the peer of a connection presented.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Credentials {

@@ -69,7 +69,7 @@ fn declared(services: BTreeMap<&'static str, Service>) -> Spec {
     spec
 }
 
-/// Carries out everything that follows from the applied spec, and returns the replicas that have no place then.
+/// Reconciles until nothing changes, and returns the replicas that remain unplaced.
 fn settle(sample: &mut Sample) -> Vec<Unplaced> {
     for _ in 0..100 {
         let solution = solve(&sample.state, UnjoinedNodes::Absent);
@@ -144,9 +144,8 @@ proptest! {
         let own_names: BTreeSet<ServiceName> = before.services.keys().filter(|service| is_own(service)).cloned().collect();
         for service in before.services.values_mut() {
             if is_foreign(service) {
-                // A service with a rule about another one has chosen to depend on its place. So services of other
-                // namespaces have no such rules here about the deployer's services, and are not kept with services of
-                // low priority, which may have to give way.
+                // An affinity rule opts a service into depending on another's placement. So here, services of other namespaces have no
+                // rules about the deployer's services, and no affinity to low-priority services, which may be preempted.
                 service.rules.anti_affinity.retain(|company| !own_names.contains(&company.service));
                 service.rules.affinity.retain(|company| !own_names.contains(&company.service));
                 service.rules.affinity.retain(|company| !lower_names.contains(&company.service));
@@ -189,7 +188,7 @@ proptest! {
                 prop_assert!(declared.priority < 0 || !lost, "{service}/{index} was evicted");
             }
         }
-        // The services of others may not be kept away from nodes with room either.
+        // Nor may other tenants' services be excluded from nodes with free capacity.
         for Unplaced { replica, reasons } in unplaced {
             let declared = &after.services[&replica.service];
             if !is_foreign(declared) {

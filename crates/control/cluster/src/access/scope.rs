@@ -99,7 +99,7 @@ impl<'a> Scope<'a> {
         HistoryEntry { changed, more_changed: 0, scaled_to: None, by: None, ..entry.clone() }
     }
 
-    /// Returns what the caller may read of a spec. That is enough to evaluate and check the caller's own declarations.
+    /// Returns the part of a spec that the caller may read. That is enough to evaluate and check the caller's own stacks.
     pub fn spec(self, spec: &Spec) -> Spec {
         if self.is_unrestricted() {
             return spec.clone();

@@ -4,8 +4,8 @@ use icefield_spec::{Millis, Name, SecretVersion, Timestamp};
 
 use crate::rate_limit::{Rate, RateLimit};
 
-/// The secret versions that each node was given last. They show which reads are news: only those get an entry in the
-/// audit log, because an agent asks again whenever it starts.
+/// The secret versions that each node last received. An agent fetches its secrets at every start, so only reads that differ from these are
+/// audited.
 #[derive(Debug, Default)]
 pub struct SecretReads {
     nodes: BTreeMap<Name, LastRead>,
@@ -18,7 +18,7 @@ struct LastRead {
     from: String,
     versions: BTreeSet<SecretVersion>,
     entries: RateLimit,
-    /// The number of reads that were news but were not logged.
+    /// The number of auditable reads that the rate limit suppressed.
     held_back: u64,
 }
 

@@ -3,13 +3,11 @@ use std::collections::BTreeMap;
 
 use crate::rate_limit::{Rate, RateLimit};
 
-/// Limits how many refusals get into the audit log: a caller that is refused over and over must not push out the
-/// records of what was done.
+/// Rate-limits denials in the audit log, so that a flood of denied requests cannot push out the records of real changes.
 ///
-/// Each known caller has an allowance of its own. All unknown callers share one, so nobody hides the refusals of others
-/// by causing many. Rejected certificates share one for all nodes and one for all servers, because whoever has an
-/// CA's key can make them for any number of names. Within an allowance, each operation is limited too, so that a
-/// program that keeps asking for one thing does not hide that its bearer tried another.
+/// Each authenticated caller has its own budget, and unauthenticated clients share one, so no caller can suppress the denials of others.
+/// Rejected certificates share one budget for nodes and one for servers, because a stolen CA key can issue them for any number of names.
+/// Each operation is also limited within a budget, so that a retry loop on one operation does not hide an attempt at another.
 #[derive(Debug, Default)]
 pub struct RejectionThrottle {
     callers: BTreeMap<String, CallerRejections>,

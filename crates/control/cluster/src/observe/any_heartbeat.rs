@@ -1,4 +1,4 @@
-//! Property test: a heartbeat with arbitrary values is refused, or what is stored of it is short and plain.
+//! Property test: an arbitrary heartbeat is either rejected, or truncated and sanitized before it is stored.
 
 use std::sync::{Arc, LazyLock};
 

@@ -13,7 +13,7 @@ use crate::State;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ChangedServices {
     services: BTreeSet<ServiceName>,
-    /// The nodes that were heard of for the first time. Their replicas counted as serving before.
+    /// The nodes that sent their first heartbeat. Until then, their replicas were assumed to be serving.
     nodes: Vec<Name>,
     /// True if there were too many to keep.
     is_all: bool,

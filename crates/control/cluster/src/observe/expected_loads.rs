@@ -20,7 +20,7 @@ pub struct ExpectedLoads {
     day: Millis,
     /// The times of the moves of the last day.
     moved: VecDeque<Timestamp>,
-    /// The last move that was proposed, with the node that it leads to.
+    /// The last proposed move, with its destination node.
     pub(crate) proposed: Option<(ReplicaId, Name)>,
 }
 

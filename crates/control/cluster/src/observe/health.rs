@@ -2,13 +2,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_spec::{Name, Timestamp};
 
-/// The leader's judgement of the nodes' health. A node that is in none of the lists is well, or known to be lost.
+/// The leader's assessment of node health. A node in none of the lists is healthy, or already lost.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Health {
-    /// Nodes that have been silent for a while.
+    /// Nodes that have missed heartbeats for a while.
     pub(crate) suspects: BTreeSet<Name>,
-    /// Suspects whose lease has expired but that are not declared lost yet, because too many nodes went silent
-    /// together. Each with the time since when it is held.
+    /// Suspects whose lease has expired, but whose failover is held because a network partition is suspected. Each with the start of its
+    /// hold.
     pub(crate) held: BTreeMap<Name, Timestamp>,
     /// The time at which the first held node is declared lost. It has no meaning while none is held.
     pub(crate) held_until: Timestamp,

@@ -7,7 +7,7 @@ use icefield_spec::{Bytes, Name, ServiceName};
 
 use super::node_observation::NodeObservation;
 
-/// Returns the events that follow from the new troubles of `node`, each with its sink. `others` are the other nodes.
+/// Returns the events for new delivery failures on `node`, each with its sink. `others` are the other nodes.
 pub(super) fn events<'o>(
     node: &Name,
     before: &[LogSinkFailure],

@@ -62,9 +62,9 @@ pub(crate) struct NodeObservation {
     pub(crate) clock: Option<Arc<ClockReport>>,
     /// The parts per million by which its clock gains on its server's, if that endangers leases.
     pub(crate) runaway_ppm: Option<i32>,
-    /// True if its agent has ended together with its replicas.
+    /// True if its agent has shut down and stopped its replicas.
     pub(crate) leaving: bool,
-    /// True if its agent has ended, and another one is to take its replicas over.
+    /// True if its agent has exited to hand its replicas over to a new agent.
     pub(crate) handing_over: bool,
     /// The revisions of the endpoints that its agent knows, for the services that its replicas use.
     pub(crate) endpoints: BTreeMap<ServiceName, Option<Revision>>,
@@ -72,7 +72,7 @@ pub(crate) struct NodeObservation {
     pub(crate) replicas: Arc<BTreeMap<ReplicaId, ReplicaReport>>,
     /// True if the node's facts differ from its record, and changed too often lately to be recorded at once.
     pub(super) unrecorded: bool,
-    /// The sessions of the servers that answer its heartbeats themselves, and vouch for it.
+    /// The sessions of the servers that handle its heartbeats and relay its liveness.
     pub(super) relayed_by: Vec<u64>,
 }
 
@@ -142,7 +142,7 @@ impl NodeObservation {
         self.copies.iter().find(|copy| copy.id == id && copy.epoch == epoch).map(|copy| &copy.state)
     }
 
-    /// Returns for how long it has been silent at `now`, without the time in which this server was deaf.
+    /// Returns the time since its last heartbeat, excluding time in which this server was stalled.
     pub(super) fn silence(&self, now: Timestamp, stalled_for: Millis) -> Millis {
         (now - self.last_seen_at) - (stalled_for - self.stalled_for)
     }

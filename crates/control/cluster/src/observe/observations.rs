@@ -24,12 +24,12 @@ use super::transition::{EVENTS, describe};
 use crate::rate_limit::{RateLimit};
 use crate::{Command, State};
 
-/// Everything that the leader has observed since it began to lead.
+/// Everything that the leader has observed since its election.
 ///
-/// A server that was suspended for a while has received no heartbeats meanwhile, which is not the nodes' fault. It
-/// notices this by how late its own loop comes round. That time counts as the server's deafness and not as any node's silence.
+/// A suspended server receives no heartbeats, which is not the nodes' fault. It detects the stall from the delay of its own loop, and does
+/// not count that time against any node.
 ///
-/// All times are by a clock that never goes back: the wall clock as of the server's start, then a monotonic clock.
+/// All times are monotonic: the wall clock at server start, plus the elapsed monotonic time.
 #[derive(Debug, Clone)]
 pub struct Observations {
     since: Timestamp,
@@ -44,7 +44,7 @@ pub struct Observations {
     usual: Millis,
     /// The time between a node's heartbeats in this fleet.
     pub(crate) pace: Millis,
-    /// The sessions of servers that vouch for nodes.
+    /// The sessions of servers that relay node liveness.
     sessions: BTreeMap<u64, Session>,
     pub(crate) reachability: Reachability,
     pub(crate) changed: ChangedServices,
@@ -72,7 +72,7 @@ struct Note {
 }
 
 impl Observations {
-    /// Creates the empty observations of a server that leads from `now` on. Each node then has its whole lease to send a heartbeat.
+    /// Creates the empty observations of a leader elected at `now`. Each node then has its whole lease to send a heartbeat.
     pub fn new(now: Timestamp) -> Self {
         Self {
             since: now,
@@ -102,7 +102,7 @@ impl Observations {
         }
     }
 
-    /// Returns the nodes that have just been silent three times as long as is usual in the fleet.
+    /// Returns the nodes whose heartbeat gap has just reached three times the fleet's typical gap.
     pub fn late_nodes(&self, now: Timestamp) -> Vec<Name> {
         let is_late = |observed: &NodeObservation| {
             self.usual.get() > 0 && observed.recent_gap.longest(now) > self.usual.max(self.pace) * 3
@@ -110,13 +110,12 @@ impl Observations {
         self.nodes.iter().filter(|(_, observed)| is_late(observed)).map(|(node, _)| node.clone()).collect()
     }
 
-    /// Returns a number that rises whenever anything changes that [`crate::view::status`] shows. It never falls, not
-    /// even when another server comes to lead.
+    /// Returns a number that increases with every change to [`crate::view::status`]. It is monotonic across leader changes.
     pub fn index(&self) -> u64 {
         self.index
     }
 
-    /// Returns the time since when this server leads.
+    /// Returns the time when this server became the leader.
     pub fn since(&self) -> Timestamp {
         self.since
     }
@@ -263,17 +262,18 @@ impl Observations {
         self.index = now.millis().max(self.index + 1);
     }
 
-    /// Returns what was last heard of a node; `None` if nothing was since this server leads.
+    /// Returns the latest observation of a node; `None` if it has sent no heartbeat since the election.
     pub(crate) fn node(&self, node: &str) -> Option<&NodeObservation> {
         self.nodes.get(node)
     }
 
-    /// Returns what was last heard of every node, by name.
+    /// Returns the latest observation of every node, sorted by name.
     pub(crate) fn nodes(&self) -> impl ExactSizeIterator<Item = (&Name, &NodeObservation)> {
         self.nodes.iter()
     }
 
-    /// Pairs each node with what was last heard of it. `nodes` must be sorted by name: then no node of thousands needs a look-up.
+    /// Pairs each node with its latest observation. `nodes` must be sorted by name, which allows a merge join instead of thousands of
+    /// lookups.
     pub(crate) fn with_observation<'nodes, R>(
         &self,
         nodes: impl Iterator<Item = (&'nodes Name, R)>,

@@ -10,7 +10,7 @@ use super::node_observation::NodeObservation;
 /// would run its replicas. Only the one that came last is listened to.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct Predecessors {
-    /// The times when they were started, the last one at the end.
+    /// Their start times, newest last.
     started: Vec<Timestamp>,
     /// The time until which singletons were promised to one on another machine, or with another directory.
     promised: Option<Timestamp>,
@@ -21,10 +21,10 @@ pub(super) struct Predecessors {
 impl Predecessors {
     /// The number of agents that are remembered.
     const MAX_PREDECESSORS: usize = 8;
-    /// The silence of the current agent after which an earlier one may take its place again.
+    /// The time without heartbeats from the current agent after which an earlier one is accepted again.
     const SILENCE: Millis = Millis::new(60_000);
 
-    /// Returns the predecessors of the agent that has sent `heartbeat`. `before` is what was last heard of the node.
+    /// Returns the predecessors of the agent that sent `heartbeat`. `before` is the previous observation of the node.
     pub(super) fn of(heartbeat: &Heartbeat, before: Option<&NodeObservation>) -> Self {
         let Some(before) = before else { return Self::default() };
         let started = heartbeat.started;
@@ -73,7 +73,7 @@ impl Observations {
         true
     }
 
-    /// Returns the end of the promises to earlier agents of `node` whose singletons the current one cannot take over.
+    /// Returns the expiry of the leases granted to earlier agents of `node` whose singletons the current one cannot adopt.
     pub(crate) fn promised_elsewhere(&self, node: &str) -> Option<Timestamp> {
         self.nodes.get(node)?.predecessors.promised
     }

@@ -11,7 +11,7 @@ use super::Observations;
 use crate::State;
 use crate::state::NodeRecord;
 
-/// The leader's knowledge of the ways between nodes.
+/// The leader's view of connectivity between nodes.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Reachability {
     /// The nodes that are not lost, by the hash of their names. Neighbours by name often share a rack, and would fail together.
@@ -19,7 +19,7 @@ pub(crate) struct Reachability {
     /// The records that the ring was made from, and their basis.
     nodes: OrdMap<Name, NodeRecord>,
     basis: StateVersion,
-    /// The nodes that nobody could reach, each with the time when that was found. They have not been heard of since.
+    /// The nodes that no peer could reach and that have sent no heartbeat since, each with the time of detection.
     unreachable: BTreeMap<Name, Timestamp>,
 }
 
@@ -62,7 +62,7 @@ impl Reachability {
 }
 
 impl Observations {
-    /// Updates the ring, and forgets the unreachable nodes that were lost or heard of since.
+    /// Updates the ring, and forgets unreachable nodes that have since been lost or sent a heartbeat.
     pub(crate) fn follow_reachability(&mut self, state: &State) {
         self.reachability.follow(state);
         let mut unreachable = std::mem::take(&mut self.reachability.unreachable);

@@ -2,7 +2,7 @@ use icefield_spec::{Millis, Timestamp};
 
 /// The longest recent gap between signs of life. It fades with time.
 ///
-/// It is a maximum and not a mean, because it tells how long a silence may be without meaning anything.
+/// It is a maximum rather than a mean, because it bounds the gap that is still normal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct RecentGap {
     gap: Millis,

@@ -1,9 +1,9 @@
 use icefield_spec::{Millis, Timestamp};
 
-/// The rate at which silent nodes are heard of again.
+/// The rate at which unreachable nodes reconnect.
 ///
-/// After a power cut, servers take a large fleet back at the rate that they can bear. The nodes that wait for their turn are
-/// silent, but not dead.
+/// After a power outage, servers readmit a large fleet only as fast as they can handle. Nodes that are still queued miss heartbeats, but
+/// are not dead.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ReconnectRate {
     /// The beginning of the present count, and the number of nodes that have returned since.
@@ -38,7 +38,7 @@ impl ReconnectRate {
         self.registered.replace(registered).map_or(0, |before| registered.saturating_sub(before))
     }
 
-    /// Returns true while so many nodes return that the silent ones are probably on their way, too.
+    /// Returns true during a reconnect storm: so many nodes are returning that the missing ones will probably follow.
     pub(crate) fn is_storm(&self) -> bool {
         self.storm.is_some_and(|(first, last)| last - first < Self::MAX_STORM_DURATION)
     }

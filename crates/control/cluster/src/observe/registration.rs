@@ -39,8 +39,7 @@ impl Observations {
     /// change too often registers later, when its agent is asked for them again.
     pub fn take_report(&mut self, state: &State, node: &Name, heartbeat: Heartbeat, now: Timestamp) -> Option<Command> {
         let registration = registration(state, node, &heartbeat, now);
-        // The heartbeat is stored before the registration. Otherwise a node that returns would still count as long silent, and so be
-        // declared lost again.
+        // Store the heartbeat before registering. Otherwise a returning node would still look overdue, and be declared lost again.
         self.heartbeat(node, heartbeat, now);
         if registration.is_some() && self.may_register(node, now) { registration } else { None }
     }
@@ -56,7 +55,7 @@ impl Observations {
         allowed
     }
 
-    /// Returns the revisions of the endpoints that a node's agent knows; `None` if nothing was heard of the node.
+    /// Returns the endpoint revisions that a node's agent has; `None` if it has sent no heartbeat.
     pub fn known_endpoints(&self, node: &Name) -> Option<BTreeMap<ServiceName, Option<Revision>>> {
         self.node(node.as_str()).map(|observed| observed.endpoints.clone())
     }

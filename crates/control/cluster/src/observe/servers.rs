@@ -33,21 +33,21 @@ pub(crate) struct ServerObservation {
 }
 
 impl ServerObservation {
-    /// The number of unanswered questions after which a server counts as silent. A restart takes less. They are counted
-    /// and not timed, because the asking server may itself have been suspended.
+    /// The number of missed probes after which a server counts as unreachable. A restart takes less. Probes are counted rather than timed,
+    /// because the probing server may itself have been suspended.
     const MAX_MISSED_PROBES: u32 = 5;
 
-    /// Returns the time since when the server has been silent; `None` if it is not.
+    /// Returns the time when the server became unreachable; `None` if it is reachable.
     pub(crate) fn unreachable_since(&self) -> Option<Timestamp> {
         self.unanswered.filter(|(_, times)| *times >= Self::MAX_MISSED_PROBES).map(|(since, _)| since)
     }
 
-    /// Returns true if the server answered the last question.
+    /// Returns true if the server responded to the last probe.
     pub(crate) fn answers(&self) -> bool {
         self.unanswered.is_none()
     }
 
-    /// Returns true if the server answers and has room on its disk for changes.
+    /// Returns true if the server is reachable and has disk space for writes.
     pub(crate) fn can_write(&self) -> bool {
         self.answers() && self.disk.is_none()
     }
@@ -76,7 +76,7 @@ impl Observations {
         self.watch.budgets.retain(|server, _| self.watch.servers.contains_key(server));
     }
 
-    /// Returns the servers by name; empty until they were asked for the first time.
+    /// Returns the servers by name; empty until the first probe.
     pub(crate) fn servers(&self) -> &BTreeMap<Name, ServerObservation> {
         &self.watch.servers
     }
@@ -94,8 +94,7 @@ impl Observations {
         }
     }
 
-    /// Returns true if the start or end of a trouble of this machine may be recorded in the log now. A trouble that
-    /// comes and goes all the time has to wait.
+    /// Returns true if a condition change of this machine may be recorded now. Flapping conditions are rate-limited.
     pub(crate) fn may_record_condition(&self, machine: &Identity, now: Timestamp) -> bool {
         match machine {
             Identity::Node(node) => self.may_record(node, now),

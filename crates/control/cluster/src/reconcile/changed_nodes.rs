@@ -7,7 +7,7 @@ use imbl::OrdMap;
 use crate::state::{Enrollment, NodeRecord};
 use crate::{State, changed_keys};
 
-/// Finds the nodes that placement has to look at again, in time that follows the changes and not the size of the fleet.
+/// Finds the nodes that placement must re-examine, in time proportional to the changes rather than the fleet.
 #[derive(Debug, Default)]
 pub(super) struct ChangedNodes {
     nodes: OrdMap<Name, NodeRecord>,

@@ -17,7 +17,7 @@ pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Option<
     let spec = state.spec.as_ref()?;
     let any_has_time = spec.bases.values().any(|base| base.time.is_some());
     let changes = seen.with_observation(state.nodes.iter()).filter_map(|(node, record, observed)| {
-        // A new leader keeps a grade until it has heard of the node.
+        // A new leader keeps the recorded grade until the node's first heartbeat.
         let reported = observed?.clock.as_deref().and_then(|clock| clock.grade());
         let grade =
             (any_has_time && state.has_time(node)).then(|| reported.map_or(ClockGrade::Unbounded, ClockGrade::Within));

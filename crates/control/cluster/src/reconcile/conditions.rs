@@ -57,7 +57,7 @@ fn is_renewed(state: &State, seen: &Observations, machine: &Identity, ends: Time
     }
 }
 
-/// Returns the commands that record the troubles that have begun or ended, so that there is one event of each.
+/// Returns the commands that record raised and cleared conditions, so that each emits exactly one event.
 ///
 /// There are none while the servers could not agree on them.
 pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Vec<Command> {
@@ -74,7 +74,7 @@ pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Vec<Com
     steps.map(|(node_condition, step)| Command::Condition { at: now, node_condition: node_condition.clone(), step }).collect()
 }
 
-/// Returns how a recorded trouble has ended, if it has.
+/// Returns the step that clears a recorded condition, if it no longer holds.
 fn over(state: &State, seen: &Observations, node_condition: &NodeCondition) -> Option<NodeConditionStep> {
     if seen.node_conditions().find(&node_condition.machine, &node_condition.kind).is_some() {
         return None;

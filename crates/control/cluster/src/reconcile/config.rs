@@ -2,8 +2,8 @@ use icefield_spec::{Millis, Timestamp};
 
 use crate::State;
 
-/// The settings of the cluster itself: when a silent node counts as lost, and how much is replaced at once. All servers
-/// of a cluster must have the same.
+/// Failure detection settings: when an unreachable node counts as lost, and how many nodes fail over at once. They must be identical on all
+/// servers.
 ///
 /// `docs/failover.md` explains the rules behind these numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -12,23 +12,22 @@ pub struct Config {
     pub heartbeat: Millis,
     /// The most heartbeats per second that the servers are to get. In a larger fleet, agents send them less often.
     pub heartbeats_per_second: u32,
-    /// The shortest lease of a node. A node counts as lost after it has been silent for its lease.
+    /// The minimum lease of a node. A node is lost after a whole lease without a heartbeat.
     pub lease: Millis,
     /// The longest lease of a node, however late its heartbeats come. Only fleets with rare heartbeats have longer ones, and
     /// never for singletons.
     pub longest_lease: Millis,
-    /// The time that an agent has to come back after it ended for an upgrade.
+    /// The grace period for an agent that has exited for an upgrade.
     pub restart: Millis,
     /// The time for which an agent may stall without being lost, on top of its usual delay.
     pub stall: Millis,
-    /// Nodes that go silent within this time count as having gone silent together.
+    /// Nodes that become unreachable within this window count as one correlated failure.
     pub together: Millis,
-    /// The time for which nodes that went silent together are held before the first of them count as lost.
+    /// The time for which failover is held after a correlated failure, before the first nodes are declared lost.
     pub hold_for: Millis,
     /// The time from one batch of held nodes that are declared lost to the next.
     pub hold_step: Millis,
-    /// The time between the end of a node's lease and the start of its singletons elsewhere. Supervisors need it to
-    /// kill them.
+    /// The fencing margin between the expiry of a node's lease and the start of its singletons elsewhere. Supervisors need it to kill them.
     pub fence_margin: Millis,
 }
 
@@ -85,8 +84,8 @@ impl Config {
         }
     }
 
-    /// Returns the time between heartbeats in the fleet of `state`. Machines have their certificates before they register, so the
-    /// first of a large fleet get its pace already.
+    /// Returns the heartbeat interval for the fleet of `state`. Machines get certificates before they register, so even the first nodes of
+    /// a large fleet use its interval.
     pub fn pace(&self, state: &State) -> Millis {
         self.every(state.nodes.len().max(state.trust.enrolled.len()))
     }
@@ -111,8 +110,8 @@ impl Config {
         lease / 2
     }
 
-    /// Returns the time that a node has to come back after its agent ended for an upgrade. Singletons are killed when
-    /// the node's lease expires, so a node with singletons has no longer than that.
+    /// Returns the grace period for a node whose agent has exited for an upgrade. Singletons are killed when the lease expires, which caps
+    /// it for nodes with singletons.
     pub(crate) fn time_to_return(&self, has_singletons: bool) -> Millis {
         if has_singletons { self.longest_lease } else { self.restart.max(self.longest_lease) }
     }
@@ -124,8 +123,8 @@ impl Config {
         if third == 0 { 1 } else { third }
     }
 
-    /// Returns the time at which a promise of at most `longest`, which ends at `until` by this server's clock, has
-    /// certainly ended on the node. The node's clock may be a little slower.
+    /// Returns the time by which a lease of at most `longest`, expiring at `until` on this server's clock, has certainly expired on the
+    /// node, whose clock may run slightly slower.
     pub(crate) fn guaranteed_expiry(&self, until: Timestamp, longest: Millis) -> Timestamp {
         until + longest / Self::CLOCK_RATE + self.fence_margin
     }

@@ -14,8 +14,8 @@ const DISK: &str = "disk";
 /// The conversion of services into demands on the placement engine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Demands {
-    /// True if the sizes of volumes count. They do if any machine declares a disk. Otherwise operators must see to it
-    /// themselves that there is room.
+    /// True if volume sizes count for scheduling, which is when any machine declares a disk. Otherwise operators must provision enough
+    /// space themselves.
     pub(super) volumes_count: bool,
     /// True if the risks of nodes are costs.
     pub(super) avoids_risks: bool,

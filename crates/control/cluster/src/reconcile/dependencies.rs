@@ -13,7 +13,7 @@ pub(crate) enum UnmetDependency {
 }
 
 impl UnmetDependency {
-    /// Returns the state of what depends on it, for people.
+    /// Returns the status message of the dependent service or job.
     pub(crate) fn words(&self) -> String {
         match self {
             Self::Waits(what) => format!("waiting for {what}"),

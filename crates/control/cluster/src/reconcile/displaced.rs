@@ -1,6 +1,6 @@
 use icefield_placement::{Change, ChangeKind, Engine, Placement, ReplicaId};
 
-/// A replica that would have to change too, if some changes were made.
+/// A replica that a set of changes would displace.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{replica} was evicted: {reason}")]
 pub struct Displaced {
@@ -12,7 +12,7 @@ pub struct Displaced {
 /// Checks that `changes` lead from `current`, which `engine` knows, to a placement that needs no further changes.
 /// Returns them with the ports that the replicas get. The engine stays as it was.
 ///
-/// Replicas that had no room before may get some by the changes.
+/// The changes may free capacity for previously unplaced replicas.
 ///
 /// # Errors
 /// Another replica would have to change too.

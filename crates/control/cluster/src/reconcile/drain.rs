@@ -43,8 +43,7 @@ pub(super) fn due(
     leaving.step(state, seen, planner, usize::MAX, now)
 }
 
-/// Returns the reason for which `replica` cannot leave its node. There is none if it can run elsewhere, or if it is an
-/// attempt of a job, which runs to its end.
+/// Returns the reason why `replica` is pinned to its node; `None` if it can run elsewhere, or is a job attempt, which runs to completion.
 pub(super) fn bond(state: &State, replica: &ReplicaId) -> Option<PinReason> {
     let service = state.spec.as_deref()?.services.get(&replica.service)?;
     if service.daemon { Some(PinReason::Daemon) } else { state.pinned_to(replica).map(|_| PinReason::Volumes) }

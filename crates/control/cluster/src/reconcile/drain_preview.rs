@@ -13,7 +13,7 @@ use super::safe_moves::{SafeMoves};
 use crate::{State};
 use crate::observe::{Observations};
 
-/// Returns the fate of each replica on `node` during a drain, and the moves of other nodes' replicas that make room.
+/// Returns the outcome of a drain for each replica on `node`, and the moves on other nodes that free capacity for them.
 ///
 /// The preview follows the rules of [`super::drain`]. The targets can change until the replicas move.
 pub(crate) fn preview_drain(

@@ -1,4 +1,4 @@
-//! The early replacement of the replicas of nodes whose machines do not answer.
+//! Early failover of the replicas of unreachable nodes.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ use crate::{Command, State};
 /// The nodes for which no moves were found, each with the basis of that attempt.
 pub(super) type FailedEvacuations = BTreeMap<Name, StateVersion>;
 
-/// Returns the command that gives an evacuated node its replicas back, if one was heard of again.
+/// Returns the command that reverts the evacuation of a node that has reconnected.
 pub(super) fn revert_evacuation(
     state: &State,
     seen: &Observations,
@@ -33,7 +33,7 @@ pub(super) fn revert_evacuation(
         Some(Change { replica: replica.clone(), kind, reason: format!("{node} is reachable again and still runs it") })
     };
     let changes: Vec<Change> = evacuation.replicas.iter().filter_map(back).collect();
-    // If the rules no longer allow the way back, the replacements stay.
+    // If the placement rules no longer allow moving back, the replacements stay.
     let changes = planner.fitting(state, &changes).filter(|changes| state.allows(changes)).unwrap_or_default();
     Some(Command::RevertEvacuation { at: now, seen: state.version, node: node.clone(), changes })
 }
@@ -48,7 +48,7 @@ fn returned<'a>(state: &'a State, seen: &Observations) -> Option<(&'a Name, &'a 
 /// Returns the command that starts the ordinary replicas of an unreachable node elsewhere. Singletons and attempts of jobs keep
 /// their lease, and replicas that can run nowhere else stay.
 ///
-/// Nothing is done if many nodes are silent, because then the network has probably failed, or for a node that flaps.
+/// Flapping nodes are not evacuated. Nor is any node while many are unreachable, which suggests a network partition.
 pub(super) fn evacuate(
     state: &State,
     seen: &Observations,

@@ -27,7 +27,7 @@ pub struct Forecasts {
     pub usage: BTreeMap<ServiceName, Cpu>,
     /// The number of further replicas that each service is expected to need before [`Self::until`].
     pub expected: BTreeMap<ServiceName, u32>,
-    /// The end of the forecasts, and of the reservations for them.
+    /// The forecast horizon, at which the reservations expire.
     pub until: Timestamp,
 }
 

@@ -8,18 +8,17 @@ use crate::State;
 use crate::count::count;
 use crate::observe::{Health, Observations};
 
-/// Judges the health of every node by the time for which it has been silent, and stores the result in `seen`.
+/// Evaluates the health of every node from its heartbeat age, and stores the result in `seen`.
 ///
-/// A node is suspect after half its lease, and lost after all of it. But if more than a third of the nodes went silent
-/// together, they are held for a while, because then the network or this server is more likely to have failed than the
-/// nodes. After that they are declared lost in batches. An agent that has announced its end is lost at once; one that
-/// is being upgraded has time to come back.
+/// A node is suspect after half its lease, and lost after all of it. If more than a third of the nodes become unreachable together,
+/// failover is held for a while, because a failure of the network or of this server is more likely. After that they are declared lost in
+/// batches. An agent that announces its shutdown is lost at once; one that is being upgraded gets a grace period.
 pub(super) fn evaluate(state: &State, seen: &mut Observations, config: &Config, now: Timestamp) {
     seen.listen(now);
     seen.pace = config.pace(state);
     seen.measure_gaps(now);
     seen.follow_reachability(state);
-    // Nodes that fail at the same moment were last heard of up to one interval apart.
+    // The last heartbeats of nodes that fail simultaneously are up to one interval apart.
     let config = &Config { together: config.together.max(seen.pace), ..*config };
     let silent = UnreachableNodes::new(state, seen, config, now);
     let is_silent = |node: &Name| silent.nodes.binary_search_by(|one| one.node.cmp(node)).is_ok();
@@ -88,11 +87,11 @@ impl UnreachableNode<'_> {
 /// All silent nodes.
 struct UnreachableNodes<'a> {
     nodes: Vec<UnreachableNode<'a>>,
-    /// The silences of these nodes, and of nodes that were lost together with them, in rising order.
+    /// The heartbeat ages of these nodes, and of nodes that were lost together with them, in ascending order.
     silences: Vec<Millis>,
     /// The number of nodes, without those that were lost earlier.
     count: usize,
-    /// The lost nodes that are heard again, and have to wait because they were lost too often.
+    /// The lost nodes that have reconnected, but are in backoff because they are flapping.
     flapping: BTreeMap<Name, Timestamp>,
 }
 
@@ -128,7 +127,7 @@ impl<'a> UnreachableNodes<'a> {
                 seen.reachability.is_unreachable(node) || observed.is_none() && state.unreachable.contains_key(node);
             if leaving || returning || is_unreachable || silence >= Config::suspect_after(lease) {
                 silent.nodes.push(UnreachableNode { node, silence, lease, leaving });
-                // A silence that was announced does not point to the network.
+                // An announced absence is no evidence of a partition.
                 let is_announced = leaving || returning && silence < lease;
                 silent.silences.extend((!is_announced).then_some(silence));
             }
@@ -152,8 +151,7 @@ impl<'a> UnreachableNodes<'a> {
     }
 }
 
-/// Declares the next batch of held nodes lost, if it is due. Batches have a limited size, and there is a pause between
-/// them.
+/// Declares the next batch of held nodes lost, if it is due. Batches are limited in size and rate.
 fn declare_lost(health: &mut Health, silent: &UnreachableNodes<'_>, config: &Config, now: Timestamp, is_storm: bool) {
     let hold_for = config.hold_for;
     let next = health.last_batch.map_or(Timestamp::EPOCH, |batch| batch + config.hold_step);

@@ -8,9 +8,9 @@ use crate::{Command, State};
 
 /// Returns a command for each singleton that its last holder certainly no longer runs, so that another node may get it.
 ///
-/// This is certain once the node's agent says so and has a generation without the singleton. It is also certain if all
-/// promises to the node have ended, because its supervisors have then killed the singleton. The promises of earlier
-/// leaders have ended when this one has been leading for the longest lease.
+/// This is certain once the node's agent reports it and has a generation without the singleton. It is also certain once all leases granted
+/// to the node have expired, because its supervisors have then fenced the singleton. Leases granted by earlier leaders have expired once
+/// this server has been the leader for the longest lease.
 pub(super) fn due(state: &State, seen: &Observations, config: &Config, now: Timestamp) -> Vec<Command> {
     let inherited = config.inherited_lease(state, now);
     let mut commands = Vec::new();
@@ -52,8 +52,8 @@ fn may_run_elsewhere(seen: &Observations, config: &Config, node: &Name, now: Tim
 /// start a singleton that another node has by now. The same holds while an earlier agent of the node may run them on another
 /// machine or from another directory.
 ///
-/// `state` must have been confirmed after the heartbeat. Otherwise another server may lead, and count the wait from an
-/// earlier time.
+/// `state` must come from a linearizable read after the heartbeat. Otherwise another server may be the leader, and start its fencing wait
+/// earlier.
 pub fn promise(state: &State, seen: &mut Observations, config: &Config, node: &Name, now: Timestamp) -> Option<Millis> {
     let record = state.nodes.get(node).filter(|record| !record.lost)?;
     let observed = seen.node(node.as_str()).filter(|observed| observed.generation == record.generation)?;
@@ -68,8 +68,8 @@ pub fn promise(state: &State, seen: &mut Observations, config: &Config, node: &N
     Some(lease)
 }
 
-/// Returns the part of `changes` that is allowed now. A singleton that is to move is only removed at first, and placed
-/// after its last holder has given it up.
+/// Returns the part of `changes` that is allowed now. A singleton moves in two steps: it is removed first, and placed once its holder has
+/// released it.
 pub(super) fn permitted(state: &State, changes: Vec<Change>) -> Vec<Change> {
     let permitted = changes.into_iter().filter_map(|change| match &change.kind {
         ChangeKind::Move { from, .. } if state.is_singleton(&change.replica) => {

@@ -38,7 +38,7 @@ pub(super) fn host(state: &State, node: &FleetNode<'_>, joining: UnjoinedNodes) 
     Some(host)
 }
 
-/// Describes a node of which only the declaration is known. If it has a source of time, its clock counts as perfect.
+/// Describes a node that is known only from its spec. If it has a time source, its clock is assumed to be perfect.
 pub(super) fn declared_host(spec: &Spec, node: &FleetNode<'_>) -> Host {
     let mut host = Host::ready(node);
     host.labels.extend(spec.time_of(node).map(|_| clock_label(Nanos::default())));

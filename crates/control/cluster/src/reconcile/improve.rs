@@ -97,7 +97,7 @@ fn ensure_settled(state: &State) -> Result<(), SearchRejection> {
     Ok(())
 }
 
-/// Returns the state as a new plan finds it, which replaces all reservations.
+/// Returns the state without reservations, since a new rebalance plan replaces them all.
 fn without_reservations(state: &State) -> State {
     State { reservations: Reservations::default(), ..state.clone() }
 }

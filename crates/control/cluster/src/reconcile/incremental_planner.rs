@@ -64,8 +64,7 @@ enum MovedServices<'a> {
 }
 
 impl NodeInputs {
-    /// Reads the facts of a node, from its record and from what the leader has heard. Returns `None` if it was removed, even if it
-    /// is declared.
+    /// Reads a node's inputs from its record and the leader's observations. Returns `None` if it was removed, even if it is declared.
     fn of(state: &State, node: &Name, record: &NodeRecord, planner: &IncrementalPlanner) -> Option<Self> {
         if record.removed {
             return None;
@@ -155,7 +154,7 @@ impl IncrementalPlanner {
                 break changes;
             }
         };
-        // Room that others would have to make is not there.
+        // Capacity that would require evicting others does not count.
         let displaced = changes.iter().filter(|change| !replicas.contains(&change.replica));
         let crowded: BTreeSet<&Name> =
             displaced.filter_map(|change| Some(&state.placed.get(&change.replica)?.node)).collect();
@@ -209,7 +208,7 @@ impl IncrementalPlanner {
         has_spec && self.version.is_some_and(|own| own >= state.basis || state.placed.changed_since(own).is_some())
     }
 
-    /// Returns the room on a node, as of the last decision; see [`Engine::free_capacity`].
+    /// Returns the free capacity of a node as of the last decision; see [`Engine::free_capacity`].
     pub(super) fn free_capacity_on(&mut self, node: &Name) -> Size {
         self.engine.free_capacity(node)
     }

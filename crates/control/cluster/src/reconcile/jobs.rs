@@ -25,7 +25,7 @@ pub(crate) fn run_follows(state: &State, name: &ServiceName) -> Option<UnmetDepe
     if run.started.is_none() { unmet(state, &job.after) } else { None }
 }
 
-/// Says what the run under way of a job waits for. Returns `None` if it only waits for its attempt.
+/// Describes what blocks a job's current run. Returns `None` if it only waits for its attempt.
 pub(crate) fn run_waits_for(state: &State, name: &ServiceName) -> Option<String> {
     let job = state.spec.as_deref()?.jobs.get(name)?;
     let record = state.jobs.get(name)?;
@@ -76,7 +76,7 @@ impl JobView<'_> {
         }
     }
 
-    /// Returns the end of the last attempt, if its node has reported it.
+    /// Returns the result of the last attempt, if its node has reported it.
     fn ended(&self, run: &JobRun) -> Option<JobStep> {
         let last = run.attempts.last()?;
         if !matches!(last.outcome, None | Some(AttemptOutcome::Lost)) {
@@ -123,7 +123,7 @@ impl JobView<'_> {
 
     /// Returns the step that brings the `next` run forward, if it was scheduled by a clock that was far ahead.
     fn corrected(&self, schedule: &Schedule, next: Timestamp) -> Option<JobStep> {
-        /// The time for which a new leader checks this. Only with it can the cluster's time go back.
+        /// The time for which a new leader checks this. Cluster time can only move backwards at a leader change.
         const NEW_LEADER: Millis = Millis::new(60_000);
         /// A leader whose clock is a little behind must not repeat the last run.
         const MAX_SKEW: Millis = Millis::new(300_000);

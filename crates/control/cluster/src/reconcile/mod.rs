@@ -1,12 +1,11 @@
 //! The decisions of the leader: the next commands, as a pure function of the state, the observations and the time.
 //!
-//! `reconciler` asks the other modules in a fixed order: first for steps of a rotation of the certificate authority,
-//! then for lost and returned nodes and for volumes, then for the placement, then for rollouts, jobs and bases, and at last for drains
-//! and rebalancing. It stops at the first of these with commands. So rollouts can rely on a placement that needs no
-//! changes.
+//! `reconciler` runs the other modules in a fixed order: CA rotation, lost and returned nodes, volumes, placement, then rollouts, jobs and
+//! bases, and finally drains and rebalancing. It stops at the first stage that yields commands, so rollouts can rely on a converged
+//! placement.
 //!
-//! `health` judges which nodes are silent, and `node_conditions` which problems need an operator. `incremental_planner`
-//! holds the placement engine between two decisions and tells it only what has changed.
+//! `health` detects unreachable nodes, and `conditions` the problems that need an operator. `incremental_planner` keeps the placement
+//! engine between decisions and feeds it only the changes.
 
 mod bases;
 mod batches;

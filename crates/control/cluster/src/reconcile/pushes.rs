@@ -1,5 +1,5 @@
-//! Pushes that were interrupted between their apply and their verdict, because an endpoint died or a token was revoked. Git has
-//! told the pusher that they failed, so they are taken back.
+//! Pushes that were interrupted between their apply and their result, because an endpoint died or a token was revoked. Git has reported
+//! them as failed, so they are rolled back.
 
 use std::collections::BTreeSet;
 
@@ -8,11 +8,11 @@ use icefield_spec::{Millis, Timestamp};
 
 use crate::{Command, State};
 
-/// The time that a step of a push may still be on its way when the push's lease ends.
+/// The time for which a step of a push may still be in flight after the push's lease expires.
 const MARGIN: Millis = Millis::new(2_000);
 
-/// Returns the next command for an interrupted push. `undone` has the turns for which the way back was proposed. It is proposed only
-/// once: if the state refuses it, the branch follows what runs instead.
+/// Returns the next command for an interrupted push. `undone` has the turns whose rollback was already proposed. It is proposed only once:
+/// if it is rejected, the branch is moved to the running commit instead.
 pub(super) fn due(state: &State, undone: &mut BTreeSet<u64>, now: Timestamp) -> Option<Command> {
     let (name, trial) = state.repositories.iter().find_map(|(name, repository)| {
         let trial = repository.trial.as_ref()?;

@@ -5,13 +5,12 @@ use crate::state::RebalanceStep;
 use crate::{Command, State};
 use icefield_spec::Timestamp;
 
-/// Returns the command with the next moves of the rebalancing that is under way, if any can be made now. `tried` has
-/// the moves that were possible the last time, so that the same ones are not tried again.
+/// Returns the command with the next possible moves of the current rebalance. `tried` has the previous candidates, so that they are not
+/// retried.
 ///
-/// The rules are those of a rollout, which goes first if there is one: a replica that serves is moved only if no more
-/// than `max_unavailable` replicas of its service are then down, and a moved replica counts as serving after it was
-/// healthy for long enough. Every step leads to a placement that needs no further changes. Moves that can never be made
-/// like this are given up.
+/// The rules are those of a rollout, which takes precedence: a serving replica moves only within its service's `max_unavailable`, and
+/// counts as serving again after it has been healthy for long enough. Every step results in a converged placement. Moves that can never
+/// satisfy this are abandoned.
 pub(super) fn due(
     state: &State,
     seen: &Observations,

@@ -78,8 +78,8 @@ impl Reconciler {
         Self::default()
     }
 
-    /// Returns the commands that are due now; see [`reconcile`]. Call it after each change, and at least ten times a
-    /// second: a delay counts as this server's own, and not as silence of the nodes.
+    /// Returns the commands that are due now; see [`reconcile`]. Call it after each change, and at least ten times a second: a delay counts
+    /// as a stall of this server, not as missed heartbeats.
     ///
     /// It also judges the health of the nodes, stores in `seen` which replicas fit on no node and why, and adds the
     /// notes in `seen` to the commands.
@@ -127,7 +127,7 @@ impl Reconciler {
         commands
     }
 
-    /// Returns the inputs for [`Self::prepare`], if the next decision has to take in a large spec or a whole large placement.
+    /// Returns the inputs for [`Self::prepare`], if the next decision must load a large spec or placement.
     pub fn needs_preparation(&self, state: &State, seen: &Observations) -> Option<PlacementInputs> {
         /// The number of replicas from which that takes longer than heartbeats should wait.
         const LARGE: u64 = 20_000;

@@ -1,4 +1,4 @@
-//! The leader's part in reservations: it puts them in force, and ends them.
+//! Activates and releases capacity reservations.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,8 +11,8 @@ use crate::state::placement::reservations::{add};
 use crate::state::{RebalanceStep, ReleaseCause};
 use crate::{Command, State};
 
-/// Returns the command that ends expired reservations, or that holds the planned ones once no rebalancing is under way. The state
-/// must have been solved.
+/// Returns the command that releases expired reservations, or activates the planned ones once no rebalance is in progress. The state must
+/// have been solved.
 pub(super) fn due(state: &State, planner: &mut IncrementalPlanner, now: Timestamp) -> Option<Command> {
     let reservations = &state.reservations;
     if reservations.held().any(|own| own.until <= now) {
@@ -21,7 +21,7 @@ pub(super) fn due(state: &State, planner: &mut IncrementalPlanner, now: Timestam
     if reservations.planned.is_empty() || state.rebalance.is_some() {
         return None;
     }
-    // Room that is not free would be taken from the replicas that have it.
+    // Reserving capacity that is in use would evict running replicas.
     let mut taken: BTreeMap<Name, Size> = BTreeMap::new();
     let fits = |own: &&Reservation| {
         let room = planner.free_capacity_on(&own.node);
@@ -35,7 +35,7 @@ pub(super) fn due(state: &State, planner: &mut IncrementalPlanner, now: Timestam
     Some(Command::Rebalance { at: now, step: RebalanceStep::Hold { seen: state.version, reservations } })
 }
 
-/// Returns the command that gives up all reservations, if `changes` would leave a running replica without a node while there are any.
+/// Returns the command that releases all reservations, if there are any and `changes` would leave a running replica unplaced.
 pub(super) fn blocking_reservations(state: &State, changes: &[Change], unplaced: &[Unplaced], now: Timestamp) -> Option<Command> {
     state.reservations.held().next()?;
     let unplaced: BTreeSet<&ReplicaId> = unplaced.iter().map(|own| &own.replica).collect();

@@ -11,7 +11,7 @@ use super::replica_view::{ReplicaHealth, ReplicaView};
 use crate::observe::Observations;
 use crate::{Command, State};
 
-/// The moves that could be made now, as far as the health of services goes.
+/// The moves that the availability of their services allows now.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct SafeMoves {
     basis: StateVersion,

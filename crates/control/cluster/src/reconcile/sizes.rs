@@ -1,4 +1,4 @@
-//! The way of replicas to the sizes that their services want.
+//! Resizes replicas to the desired size of their service.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -96,7 +96,7 @@ struct GrantRound<'a> {
     seen: &'a Observations,
     now: Timestamp,
     planner: &'a mut IncrementalPlanner,
-    /// The room that is left on each node that was looked at.
+    /// The remaining capacity of each node examined so far.
     nodes: BTreeMap<Name, Size>,
     /// The same for quotas.
     quotas: BTreeMap<Name, Size>,
@@ -176,7 +176,7 @@ const fn with_free_memory(memory: Bytes, free: Bytes) -> Bytes {
     if more >= memory.get() / 8 { Bytes::new(memory.get() + more) } else { memory }
 }
 
-/// Takes the growth between two sizes from `room`. What a replica gives up counts from the next decision on.
+/// Subtracts the growth between two sizes from `room`. Capacity freed by shrinking counts from the next decision on.
 const fn less_growth(room: Size, from: Size, to: Size) -> Size {
     Size {
         cpu: Cpu::from_millis(room.cpu.millis() - to.cpu.millis().saturating_sub(from.cpu.millis())),

@@ -9,8 +9,8 @@ use crate::{Command, State};
 /// The time that a replica has to start on a node with a full disk before it goes elsewhere.
 const START_TIMEOUT: Millis = Millis::new(5_000);
 
-/// Takes replicas off nodes with a full disk if they do not run there. They were placed before the disk was known to be
-/// full, or have ended since, and cannot start without space.
+/// Evicts replicas that are not running from nodes with a full disk. They were placed before the disk was known to be full, or have exited
+/// since, and cannot start without space.
 ///
 /// Replicas that cannot run elsewhere stay: those with a volume on the node, and those of daemons. So do attempts of
 /// jobs, which would count as failed.

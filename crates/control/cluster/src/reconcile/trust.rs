@@ -4,7 +4,7 @@ use icefield_spec::Timestamp;
 use crate::state::TrustStep;
 use crate::{Command, State};
 
-/// Returns the command that ends the present phase of a rotation, when no machine is waited for any more.
+/// Returns the command that completes the current phase of a CA rotation, once no machine is pending.
 pub(super) fn due(state: &State, now: Timestamp) -> Option<Command> {
     let phase: RotationPhase = state.trust.phase?;
     if !state.trust.waits_for().is_empty() || state.trust.spread_until.is_some_and(|until| now < until) {

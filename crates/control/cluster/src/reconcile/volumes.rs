@@ -44,7 +44,7 @@ impl VolumeSync {
     }
 }
 
-/// Returns the node of an update that no plan or operator has asked for. Such updates count against the node's budget.
+/// Returns the node of an unsolicited update. Such updates count against the node's rate limit.
 pub(super) fn unasked<'a>(state: &State, update: &'a VolumeUpdate) -> Option<&'a Name> {
     let VolumeUpdate::Put(owner, record) = update else { return None };
     let before = state.volumes.of(owner).iter().find(|before| before.id == record.id && before.node == record.node);

@@ -86,8 +86,8 @@ use serde::{Deserialize, Serialize};
 
 /// The replicated state.
 ///
-/// It is copied whenever it changes while somebody reads it. So everything that grows with the fleet is in persistent maps or
-/// behind an `Arc`, and copies share what has not changed.
+/// It is copy-on-write. Everything that grows with the fleet is therefore in persistent maps or behind an `Arc`, so that copies share
+/// unchanged data.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 pub struct State {
     /// The number of the last command that changed anything.
@@ -105,7 +105,7 @@ pub struct State {
     /// Every node whose agent has ever registered. A record is never dropped, because the numbers of a node's
     /// generations must not start again.
     pub nodes: OrdMap<Name, NodeRecord>,
-    /// The nodes whose machines do not answer, and whose leases have not expired yet.
+    /// The unreachable nodes whose leases have not expired yet.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unreachable: BTreeMap<Name, Evacuation>,
     /// The placement of all replicas.
@@ -138,7 +138,7 @@ pub struct State {
     pub attempts: u32,
     /// The newest version that all servers support. It only rises; see [`Command::required_version`].
     pub cluster_version: ClusterVersion,
-    /// The troubles of machines that have been logged as events. So there is one event of each, whichever server leads.
+    /// The machine conditions that have been reported as events. Storing them prevents duplicate events after a leader change.
     #[serde(default, skip_serializing_if = "NodeConditions::is_empty")]
     pub node_conditions: NodeConditions,
     /// The alerts that each receiver knows as firing.
@@ -156,7 +156,7 @@ pub struct State {
     /// The rebalancing that is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rebalance: Option<Rebalance>,
-    /// The room that is kept for expected replicas.
+    /// The capacity reserved for expected replicas.
     #[serde(default, skip_serializing_if = "Reservations::is_empty")]
     pub reservations: Reservations,
     /// The specs that were put in force, newest last.
@@ -164,13 +164,13 @@ pub struct State {
     /// The newest past specs, without the one in force.
     #[serde(default, skip_serializing_if = "RetainedSpecs::is_empty")]
     pub retained_specs: RetainedSpecs,
-    /// The releases of the teams' declarations.
+    /// The releases of the teams' stacks.
     #[serde(default, skip_serializing_if = "RetainedReleases::is_empty")]
     pub releases: RetainedReleases,
     /// The git repositories.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub repositories: BTreeMap<RepositoryName, Arc<Repository>>,
-    /// The branches that declarations follow.
+    /// The GitOps sources of stacks.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub gitops_sources: Vec<GitopsStatus>,
     /// The last events, newest last.
@@ -197,7 +197,7 @@ pub struct State {
 /// The extent of the changes that a command has made.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Effect {
-    /// The state is as wanted already.
+    /// The command was a no-op.
     Nothing,
     /// Something has changed that placement does not depend on.
     Noted,

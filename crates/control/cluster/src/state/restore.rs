@@ -15,9 +15,9 @@ impl State {
     /// Prepares the state for a cluster that starts again from it: after a restore of a backup, or with the only server
     /// that is left.
     ///
-    /// Agents may have received newer generations than this state knows, and they refuse lower numbers. The same goes
-    /// for the attempts of jobs. So the numbers rise by more than the cluster can have given out since, and at least to
-    /// the present time, so that they are also above those of another cluster that was started from the same backup.
+    /// Agents may have received newer generations than this state knows, and they reject lower numbers. The same applies to job attempts.
+    /// So the counters jump by more than the cluster can have issued since, and at least to the current time, which also puts them above
+    /// those of another cluster restored from the same backup.
     ///
     /// `me` is the only server of the new cluster, `at` the time.
     pub fn reset_after_restore(&mut self, me: &str, at: Timestamp) {

@@ -63,7 +63,7 @@ pub(crate) fn assignment(node: &str, version: &str) -> Assignment {
     Assignment { node: name(node), revision: revision(version), ports: BTreeMap::new() }
 }
 
-/// Returns the words of the refusal that a command must have met with.
+/// Returns the message of a rejection, and panics on any other outcome.
 pub(crate) fn refusal(applied: Applied) -> String {
     match applied {
         Applied::Rejected(refusal) => refusal.to_string(),

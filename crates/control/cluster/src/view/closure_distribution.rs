@@ -115,7 +115,7 @@ fn ancestors(line: &[Candidate], place: usize) -> impl Iterator<Item = &Candidat
     std::iter::successors(up(&place), up).filter_map(|at| line.get(at))
 }
 
-/// Returns the nodes whose plans contain the closure, and the closure's path.
+/// Returns the nodes whose configs contain the closure, and the closure's path.
 fn wanting(state: &State, hash: &str) -> (BTreeSet<Name>, Option<StorePath>) {
     let mut nodes = BTreeSet::new();
     let mut path = None;

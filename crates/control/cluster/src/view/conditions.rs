@@ -204,7 +204,7 @@ fn unhealthy(seen: &Observations, service: &ServiceStatus) -> Option<Condition> 
     if healthy >= desired || is_expected {
         return None;
     }
-    // A new leader has not heard of all nodes yet.
+    // Not all nodes have sent a new leader a heartbeat yet.
     let is_known = |replica: &&ReplicaStatus| replica.node.as_ref().is_none_or(|node| seen.knows_health_of(node));
     let failing = service.replicas.iter().filter(is_known).find(|replica| replica.state != ReplicaState::Healthy)?;
     let cause = describe(failing);

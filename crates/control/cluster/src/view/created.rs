@@ -1,4 +1,4 @@
-//! Short descriptions of new declarations, for the report of a plan.
+//! Short descriptions of newly declared objects, for a plan report.
 
 use icefield_spec::{Job, LogSink, Machine, Node, Pool, Quota, Schedule, Service};
 

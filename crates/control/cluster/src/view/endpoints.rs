@@ -12,9 +12,8 @@ use crate::observe::{Observations, is_healthy};
 /// Returns the endpoints of `service`: one for each replica that serves. Replicas that a blue/green rollout hides are
 /// left out: new ones until the switch, and old ones after it.
 ///
-/// A replica also counts as serving while this server has not heard of its node yet: a new leader must not remove
-/// working endpoints because it has no heartbeats yet. Those that a rollout has just placed there may still be starting, so
-/// they are left out if the service can spare them.
+/// A replica also counts as serving until its node's first heartbeat, so that a new leader does not remove working endpoints. Replicas that
+/// a rollout has just placed there may still be starting, so they are omitted if the service can spare them.
 pub fn endpoints(state: &State, seen: &Observations, service: &ServiceName) -> Endpoints {
     Endpoints::new(serving(state, seen, service))
 }
@@ -94,7 +93,7 @@ pub fn all_endpoints(state: &State, seen: &Observations) -> BTreeMap<ServiceName
     state.services.keys().map(|service| (service.clone(), serving(state, seen, service))).collect()
 }
 
-/// Returns true if this server has heard of every node that has replicas and is not lost.
+/// Returns true if every node that has replicas and is not lost has sent this server a heartbeat.
 pub fn has_reported(state: &State, seen: &Observations) -> bool {
     state.placed.placement().iter().all(|(_, assignment)| {
         let node = assignment.node.as_str();

@@ -8,7 +8,7 @@ use icefield_spec::StorePath;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-/// The most changed fields that are reported for one declaration.
+/// The maximum number of changed fields reported per object.
 const FIELDS: usize = 100;
 /// The most characters that are shown of a value.
 const WIDTH: usize = 60;

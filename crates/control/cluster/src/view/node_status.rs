@@ -8,8 +8,8 @@ use crate::State;
 use crate::observe::Observations;
 use crate::state::NodeRecord;
 
-/// Returns every node that is declared, enrolled or registered, by name. A lost node that is not declared is listed
-/// only while replicas are placed on it.
+/// Returns every node that is declared, has joined or has registered, sorted by name. A lost, undeclared node is listed only while replicas
+/// are placed on it.
 pub(super) fn nodes(state: &State, seen: &Observations) -> Vec<NodeStatus> {
     let fleet = state.spec.iter().flat_map(|spec| spec.fleet());
     let mut nodes: BTreeMap<Name, NodeStatus> =

@@ -45,8 +45,8 @@ pub fn plan_report(state: &State, spec: &ResolvedSpec) -> PlanReport {
     report
 }
 
-/// Leaves out what concerns only other declarations than `part`. Their replicas that wait for a place, or that are being rolled
-/// out, are not this plan's business. Those that it moves or takes off their nodes are, and stay in it.
+/// Omits what concerns only stacks other than `part`, such as their pending replicas and rollouts. Replicas that this plan moves or evicts
+/// stay in the report.
 pub fn restrict_report(report: &mut PlanReport, state: &State, spec: &Spec, part: Option<&StackName>) {
     let owner_before = |service: &str| state.spec.as_ref().and_then(|before| before.declared_by.get(service));
     let is_declared = |service: &str| spec.services.contains_key(service) || spec.jobs.contains_key(service);

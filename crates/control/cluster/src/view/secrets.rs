@@ -6,7 +6,7 @@ use icefield_spec::{Name, SecretVersion};
 use crate::State;
 use crate::state::{SecretId, Version};
 
-/// Returns the secrets that the plan of `node` names, by the numbers of their versions. Its agent gets these and no others.
+/// Returns the secrets that the config of `node` references, by version. Its agent gets these and no others.
 pub fn secrets_of<'s>(state: &'s State, node: &Name) -> BTreeMap<SecretVersion, (&'s SecretId, &'s Version)> {
     let Some(generation) = state.node_config(node) else { return BTreeMap::new() };
     let units = generation.config.units.values().map(|planned| &planned.unit.secrets);

@@ -6,7 +6,7 @@ use super::{Group, status};
 use crate::State;
 use crate::observe::Observations;
 
-/// Returns the status as a server knows it that does not lead. Facts that only the leader sees are marked as unknown.
+/// Returns the status as a follower knows it. Fields that only the leader observes are marked as unknown.
 pub fn stale_status(state: &State, group: Group, stale: Stale) -> Status {
     let mut status = status(state, &Observations::new(Timestamp::EPOCH), group);
     status.stale = Some(stale);

@@ -14,10 +14,10 @@ use crate::observe::{Observations};
 use crate::reconcile::{DesiredReplicas};
 use crate::state::{Rebalance};
 
-/// The servers, as the answering server knows them.
+/// The servers, as known to the responding server.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Group {
-    /// The URL of the answering server.
+    /// The URL of the responding server.
     pub api: String,
     /// The name of the leading server, if there is one.
     pub leader: Option<String>,
@@ -27,8 +27,8 @@ pub struct Group {
 
 /// Returns the index of [`status`] without building the rest.
 ///
-/// It rises with every change of the status, whether of the replicated state or of observations, as long as one server
-/// leads. A new leader's index is higher than all earlier ones.
+/// Within one leader's term, it increases with every change of the status, whether replicated or observed. A new leader's index is higher
+/// than all earlier ones.
 pub fn status_index(state: &State, seen: &Observations) -> u64 {
     state.version.get() + seen.index()
 }
@@ -83,7 +83,7 @@ pub fn services<'a>(
     names.into_iter().filter_map(|name| service_status(state, seen, &wanted, name, &[])).collect()
 }
 
-/// Returns the nodes that are silent and not declared lost yet because too many went silent together; `None` if there are none.
+/// Returns the nodes whose failover is held because of a suspected network partition; `None` if there are none.
 fn hold(seen: &Observations) -> Option<HoldStatus> {
     let health = seen.health();
     let since = *health.held.values().min()?;

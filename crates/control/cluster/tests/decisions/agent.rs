@@ -39,7 +39,7 @@ pub(crate) struct Agent {
     pub(crate) started: u64,
     /// The time of its last message.
     spoke: u64,
-    /// The message that is under way, and the time when it was sent.
+    /// The message in flight, and the time when it was sent.
     message: Option<(u64, Said)>,
     /// The last full report; `known` is true if the leader has it.
     reported: Option<Heartbeat>,

@@ -23,7 +23,7 @@ pub(crate) fn service(version: &str, replicas: u32) -> Service {
     Service { rules, update, ..Service::new(replicas, unit(version)) }
 }
 
-/// Returns the same service with a volume that ties each replica to its node.
+/// Returns the same service with a volume that pins each replica to its node.
 pub(crate) fn store(version: &str, replicas: u32) -> Service {
     let mut store = service(version, replicas);
     store.unit.volumes.insert(name("data"), Volume::default());

@@ -1,4 +1,4 @@
-//! Nodes whose machines do not answer others: their replicas start elsewhere before the lease has expired.
+//! Nodes that peers cannot reach: their replicas are rescheduled before the lease expires.
 
 use icefield_cluster::view;
 

@@ -1,4 +1,4 @@
-//! Nodes that go silent, and leaders that cannot listen for a while.
+//! Nodes that stop sending heartbeats, and leaders that stall.
 
 use icefield_cluster::state::NodeRecord;
 

@@ -6,9 +6,9 @@ use icefield_spec::{Millis, RestartPolicy, Revision, Unit};
 
 /// The time from the start until the process is healthy, in milliseconds.
 const WARM_UP: u64 = 300;
-/// The time from the start until a version that crashes ends, in milliseconds.
+/// The time until a crashing version exits, in milliseconds.
 const CRASH_AFTER: u64 = 200;
-/// The time from the end to the next start, in milliseconds.
+/// The delay between an exit and the restart, in milliseconds.
 const RESTART_BACKOFF: u64 = 300;
 /// The running time of a process that runs once, in milliseconds.
 const RUN: u64 = 1_000;
@@ -69,7 +69,7 @@ impl Process {
         self.state == ReplicaState::Healthy
     }
 
-    /// Lets it end by itself.
+    /// Crashes the process.
     pub(crate) fn crash(&mut self, now: u64) {
         self.turn(ReplicaState::Failed, now);
     }

@@ -34,7 +34,7 @@ fn want(world: &mut World, service: &str, to: Size) -> Applied {
     world.propose(Command::Resize { at: world.time(), changes })
 }
 
-/// Returns the sizes of the replicas of "web" in the plans of their nodes, sorted.
+/// Returns the sizes of the replicas of "web" in their node configs, sorted.
 fn sizes(world: &World) -> Vec<Size> {
     let plans = world.state.nodes.keys().filter_map(|node| world.state.node_config(node));
     let replicas = plans.flat_map(|generation| generation.config.replicas).filter(|(id, _)| id.service.name() == "web");

@@ -53,7 +53,7 @@ enum Completion {
 impl LogWriter {
     /// The maximum number of changes in one write.
     const MAX_CHANGES: usize = 256;
-    /// The pause before a write is repeated that failed because the disk is full.
+    /// The retry interval for a write that failed because the disk is full.
     const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
     /// Starts the writer. `last` is the index of the newest entry on the disk. `latency` is added to each write in a

@@ -27,7 +27,7 @@ impl Observations {
         self.findings.insert(source, conditions);
     }
 
-    /// Returns true if `source` has reported since this server leads.
+    /// Returns true if `source` has reported since the election.
     pub fn has_findings(&self, source: FindingSource) -> bool {
         self.findings.contains_key(&source)
     }

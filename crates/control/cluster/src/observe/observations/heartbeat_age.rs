@@ -1,4 +1,4 @@
-//! The silence of nodes and the age of their reports, without the time in which this server itself did not listen.
+//! The age of heartbeats and reports, excluding time in which this server was stalled.
 
 use icefield_api::ReplicaReport;
 use icefield_spec::{Millis, Timestamp};
@@ -13,7 +13,7 @@ impl Observations {
         report.since + (now - heard)
     }
 
-    /// Returns for how long `report` of `node` had been true when the node was last heard of.
+    /// Returns how long `report` had been unchanged at the last heartbeat of `node`.
     pub(crate) fn age_when_received(&self, node: &str, report: &ReplicaReport) -> Millis {
         let more = self
             .nodes
@@ -35,7 +35,7 @@ impl Observations {
         self.lateness.note(late, now);
     }
 
-    /// Returns for how long a node has been silent. Time in which this server did not listen is not counted.
+    /// Returns the time since a node's last heartbeat, excluding time in which this server was stalled.
     pub(crate) fn silence(&self, node: &str, now: Timestamp) -> Millis {
         self.time_since_heartbeat_of(self.nodes.get(node), now)
     }

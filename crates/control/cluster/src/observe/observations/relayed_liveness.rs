@@ -1,4 +1,4 @@
-//! The nodes whose heartbeats another server answers. The leader hears of them only when one is overdue.
+//! Nodes whose heartbeats are handled by another server, which notifies the leader only when one is overdue.
 
 use icefield_api::LivenessReport;
 use icefield_spec::{Millis, Name, Timestamp};
@@ -12,7 +12,7 @@ pub(super) struct Session {
     at: Timestamp,
     /// This server's total deafness until then.
     stalled_for: Millis,
-    /// The time since which the server has heard of each of them.
+    /// Each of its nodes has sent the server a heartbeat since this time.
     confirmed_at: Timestamp,
 }
 
@@ -20,14 +20,14 @@ impl Session {
     /// The time without a batch after which a session is forgotten.
     const EXPIRY: Millis = Millis::new(120_000);
 
-    /// Returns the silence of its nodes. If their server fails, they have a whole lease to find another one.
+    /// Returns the heartbeat age of its nodes. If their server fails, they have a whole lease to find another one.
     pub(super) fn silence(&self, now: Timestamp, stalled_for: Millis) -> Millis {
         (now - self.at) - (stalled_for - self.stalled_for)
     }
 }
 
 impl Observations {
-    /// Takes a server's statement about the nodes that it vouches for. Returns true if the session was known.
+    /// Processes a server's liveness report for the nodes that it relays. Returns true if the session was known.
     pub fn renew_session(&mut self, liveness: &LivenessReport, now: Timestamp) -> bool {
         let id = liveness.session;
         for (node, silence) in &liveness.overdue {
@@ -46,7 +46,7 @@ impl Observations {
         is_known
     }
 
-    /// Lets `session` vouch for a node that was just heard of.
+    /// Assigns a node that has just sent a heartbeat to the relay `session`.
     pub fn record_liveness(&mut self, node: &Name, session: u64) {
         if let Some(observed) = self.nodes.get_mut(node).filter(|observed| !observed.relayed_by.contains(&session)) {
             observed.relayed_by.push(session);
@@ -84,7 +84,7 @@ impl Observations {
         self.sessions_of(observed).map(|session| session.confirmed_at).fold(observed.last_seen_at, Timestamp::max)
     }
 
-    /// Stores what servers have vouched for in a node's own observation, so that this time does not count as a gap.
+    /// Folds relayed liveness into a node's own observation, so that this time does not count as a heartbeat gap.
     pub(super) fn catch_up(&mut self, node: &Name) {
         let Some(observed) = self.nodes.get(node) else { return };
         let newest = self.sessions_of(observed).max_by_key(|session| session.confirmed_at).copied();

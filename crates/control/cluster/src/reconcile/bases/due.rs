@@ -52,7 +52,7 @@ impl BaseView<'_> {
         if rollout.paused.is_some() {
             return None;
         }
-        // Nodes that have begun are brought to an end, even if the rollout has failed.
+        // Nodes that have started to switch finish doing so, even if the rollout has failed.
         if let Some(step) = self.members.iter().find_map(|member| self.of_member(member)) {
             return Some(step);
         }
@@ -131,7 +131,7 @@ impl BaseView<'_> {
         };
         let is_any = self.members.iter().any(|member| member.progress != NodeProgress::Away);
         let has_passed = match self.record.rollout.phase {
-            // A held rollout is only complete if no node took part in the trial.
+            // A held rollout is only complete if it had no canaries.
             RolloutPhase::Held => self.count(NodeProgress::Updated) == 0,
             // Its nodes may be the canaries of other bases.
             RolloutPhase::Trial => {
@@ -174,8 +174,7 @@ impl BaseView<'_> {
         (!nodes.is_empty()).then_some(BaseStep::Advance { nodes })
     }
 
-    /// Returns the next step after the rollout has ended: nodes that join or come back later follow, and one that fails
-    /// is left as it is.
+    /// Returns the next step after the rollout has finished: nodes that join or return later catch up, and one that fails is skipped.
     fn late(&self) -> Option<BaseStep> {
         let mut in_progress = self.members.iter().filter(|member| member.progress == NodeProgress::InProgress);
         let failed = in_progress.find_map(|member| Some((member.node.clone(), self.failure(member)?)));

@@ -26,7 +26,7 @@ pub(super) struct FleetRollout<'a> {
 struct Batch<'a> {
     /// A base that has failed, is paused or is held.
     stopped_by: Option<&'a Name>,
-    /// The trial of the bases that are too small for one of their own.
+    /// The shared canary phase of the bases that are too small for their own.
     trial: Trial<'a>,
 }
 
@@ -39,7 +39,7 @@ pub(super) struct Trial<'a> {
     pub(super) in_progress: usize,
     /// The number of nodes that still have to switch.
     pub(super) left: usize,
-    /// The first base with a node that is through. It holds for all.
+    /// The first base with an updated node. Its hold applies to the whole batch.
     pub(super) leader: Option<&'a Name>,
     pub(super) has_passed: bool,
 }
@@ -129,7 +129,7 @@ impl<'a> BaseView<'a> {
         }
         let stays = |name: &Name| name != node && !self.fleet.moving.contains_key(name) && !chosen.contains(name);
         let available = voters.iter().filter(|(name, server)| server.answers() && stays(name)).count();
-        // One or two servers cannot keep a quorum, and take turns.
+        // One or two servers cannot keep quorum anyway, so they switch one at a time.
         available >= (voters.len() / 2 + 1).min(voters.len() - 1)
     }
 }

@@ -24,7 +24,7 @@ pub(crate) enum NodeProgress {
     Updated,
     /// The node was asked to run the target system, and has not completed that yet.
     InProgress,
-    /// The node is lost. It is asked when it is back.
+    /// The node is lost. It is switched when it returns.
     Away,
     /// The node has not sent a heartbeat recently.
     Unknown,
@@ -193,7 +193,7 @@ impl<'a> BaseView<'a> {
     /// Returns true if a node has taken too long for its switch.
     pub(super) fn is_past_deadline(&self, member: &Member<'_>) -> bool {
         let time = self.readiness_deadline();
-        // The clock of the leader that asked may have been wrong, so a new leader gives the node the whole time again.
+        // The previous leader's clock may have been wrong, so a new leader restarts the node's deadline.
         let led = self.now - self.seen.since();
         led >= time && member.asked.is_some_and(|asked| self.has_passed(asked.since, time))
     }

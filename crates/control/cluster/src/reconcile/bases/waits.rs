@@ -3,7 +3,7 @@ use icefield_spec::{Strategy, Wait};
 
 use super::view::{BaseView, NodeProgress};
 
-/// Says what the rollout of a base that is under way waits for.
+/// Describes what blocks a base rollout in progress.
 pub(crate) fn base_waits_for(view: &BaseView<'_>) -> Option<String> {
     let name = view.name;
     let rollout = &view.record.rollout;

@@ -76,7 +76,7 @@ impl BaseView<'_> {
         running == Some(&self.record.target)
     }
 
-    /// Returns true if a node may be switching systems: its agent reports that, or has not answered the question yet.
+    /// Returns true if a node may be switching systems: its agent reports that, or has not acknowledged the request yet.
     fn may_be_moving(&self, member: &Member<'_>) -> bool {
         let is_unproven = || member.asked.is_some_and(|asked| !asked.progress.is_ready_long_enough());
         match member.progress {

@@ -18,7 +18,7 @@ impl RolloutView<'_> {
         if !useless.is_empty() {
             return Some(RolloutStep::Drop { indexes: useless });
         }
-        // On the way back, replicas that have the good revision already need no replacement.
+        // During a rollback, replicas that are already at the good revision need no replacement.
         let is_old = |replica: &&_| !self.is_new(replica);
         let old =
             self.own.iter().filter(is_old).filter(|replica| !self.is_rolling_back() || replica.assignment.is_some());

@@ -107,7 +107,7 @@ impl RolloutView<'_> {
         Some(format!("{} on {} did not become ready within {deadline} ({what}){advice}", replica.id, assignment.node))
     }
 
-    /// Returns the time since when `replica` has had to prove itself.
+    /// Returns the start of the readiness deadline of `replica`.
     fn started(&self, replica: &ReplicaView<'_>) -> Timestamp {
         self.record.rollout.stepped.max(self.decided(replica))
     }
@@ -134,8 +134,8 @@ impl RolloutView<'_> {
         self.now - age
     }
 
-    /// Returns a replica that has failed since before this rollout, which is a retry. It gets a new process at once, because
-    /// its agent may not restart the old one any more, or only after a long pause.
+    /// Returns a replica that had already failed before this retry. It is restarted at once, because its agent may have stopped restarting
+    /// it, or be in a long backoff.
     pub(super) fn replicas_to_retry(&self) -> Option<ReplicaIndex> {
         let rollout = &self.record.rollout;
         if rollout.state != RolloutState::Progressing || rollout.is_inactive() {
@@ -153,9 +153,9 @@ impl RolloutView<'_> {
         self.state.placed.decision(&replica.id).map_or(Timestamp::EPOCH, |decision| decision.at)
     }
 
-    /// Returns the reason if `replica` has crashed too often: more often than its restart policy allows, or again and
-    /// again for a part of the step's time. A program that ends at once because its database is not there yet has not
-    /// failed. During a retry, crashes from before it do not count: such replicas have the whole time of a step.
+    /// Returns the reason if `replica` has exceeded its restart policy, or has been in a crash loop for a fraction of the step's deadline.
+    /// A process that exits because its database is not up yet has not failed. A retry ignores earlier crashes: such replicas get the full
+    /// deadline.
     fn crashes(&self, replica: &ReplicaView<'_>) -> Option<String> {
         let assignment = replica.assignment?;
         let report = replica.report?;

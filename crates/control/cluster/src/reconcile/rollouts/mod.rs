@@ -1,7 +1,7 @@
 //! The rollouts of services: the next step of each.
 //!
-//! A rollout is a state machine. This module decides its next step from the state and the observations. The step is a
-//! command, and [`State`] carries it out on every server.
+//! A rollout is a state machine. This module decides its next step from the state and the observations. The step is a command, which
+//! [`State`] executes on every server.
 
 mod blue_green;
 mod failure;
@@ -23,11 +23,11 @@ use view::RolloutView;
 
 pub(crate) use waits::waits_for;
 
-/// The number of replicas after which a decision looks at no further rollout. No heartbeat is taken during a decision.
+/// The number of replicas after which a decision examines no more rollouts. Heartbeats are not processed during a decision.
 const BATCH_SIZE: usize = 20_000;
 
-/// Returns the next step of each rollout that can go on. If the rollouts have too many replicas for one decision, they take turns:
-/// `next` is the service to begin with, and is set for the next call.
+/// Returns the next step of each rollout that can proceed. If they have too many replicas for one decision, they are visited round-robin:
+/// `next` is the cursor, and is updated for the next call.
 pub(super) fn due(
     state: &State,
     seen: &Observations,

@@ -6,8 +6,7 @@ use super::view::RolloutView;
 use crate::reconcile::replica_view::{ReplicaHealth, ReplicaView};
 use crate::state::RolloutStep;
 
-/// The rolling and canary strategies: replicas get the new revision a few at a time. A canary starts with a trial of a
-/// few.
+/// The rolling and canary strategies: replicas are updated a few at a time. A canary rollout first tests a small share.
 impl RolloutView<'_> {
     pub(super) fn rolling(&self) -> Option<RolloutStep> {
         let rollout = &self.record.rollout;

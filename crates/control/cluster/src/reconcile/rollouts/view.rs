@@ -13,10 +13,9 @@ use crate::state::ServiceRecord;
 /// The placement needs no changes at this point. So a replica on no node fits on none, and one on a lost node cannot
 /// run elsewhere.
 ///
-/// The rules: a replica that serves is taken down only if no more than `max_unavailable` are then down. One that does
-/// not serve can be replaced at once. A new replica counts as serving after it was healthy for long enough, and the first
-/// one of a new revision needs longer than the others. Replicas on
-/// a silent node count neither as serving nor as failed, because the node is to blame.
+/// The rules: a serving replica is taken down only within `max_unavailable`; any other can be replaced at once. A new replica counts as
+/// serving after it has been healthy for long enough, which is longer for the first one of a revision. Replicas on an unreachable node
+/// count as neither serving nor failed, because the node is to blame.
 pub(super) struct RolloutView<'a> {
     pub(super) state: &'a State,
     pub(super) seen: &'a Observations,
@@ -38,7 +37,7 @@ pub(super) struct RolloutView<'a> {
 /// The state of an extra replica that a rollout can do without.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum OptionalSurge<'a> {
-    /// It has a node, or has yet to look for one.
+    /// It is placed, or has not been scheduled yet.
     Possible,
     /// It fits nowhere, but may once the rollout of this service has ended.
     WaitsFor(&'a ServiceName),
@@ -154,8 +153,8 @@ impl<'a> RolloutView<'a> {
         self.state.services.iter().find(holds_capacity).map(|(name, _)| name)
     }
 
-    /// Returns true if an extra replica starts before any is taken down, provided that there is room. The old revisions count too:
-    /// a replica that is giving up its volume or its fixed port still has it.
+    /// Returns true if a surge replica starts before any is taken down, capacity permitting. Old revisions count too: a replica still holds
+    /// its volume or fixed port while the new revision drops it.
     fn prefers_surge(&self) -> bool {
         let may_overlap = |unit: &Unit| unit.is_stateless() && unit.ports.values().all(|port| port.number().is_none());
         let mut assigned = self.own.iter().filter_map(|replica| self.record.units.get(&replica.assignment?.revision));
@@ -176,7 +175,7 @@ impl<'a> RolloutView<'a> {
         is_kind && rollout.from.is_some() && rollout.restart.is_none()
     }
 
-    /// The most replicas that may serve beside the service's own.
+    /// Returns the maximum number of surge replicas.
     pub(super) fn max_extra_replicas(&self) -> usize {
         match self.service.update.kind {
             // A restart only needs one replica that stands in for those that are being restarted.
@@ -208,7 +207,7 @@ impl<'a> RolloutView<'a> {
         }
     }
 
-    /// Returns the wait after the trial. There is none on the way back.
+    /// Returns the bake time or promotion gate after the canary phase. A rollback has none.
     pub(super) fn wait(&self) -> Wait {
         match self.service.update.kind {
             Strategy::Canary { wait, .. } | Strategy::BlueGreen { wait, .. } if !self.is_rolling_back() => wait,

@@ -7,7 +7,7 @@ use crate::observe::Observations;
 use crate::reconcile::desired_replicas::DesiredReplicas;
 use crate::reconcile::replica_view::{ReplicaHealth, ReplicaView};
 
-/// Says what the rollout of a service that is under way waits for.
+/// Describes what blocks a service rollout in progress.
 pub(crate) fn waits_for(
     state: &State,
     seen: &Observations,
@@ -59,7 +59,7 @@ impl RolloutView<'_> {
     /// Says which replica the rollout waits for. Of the extra replicas that serve, only those in `surge` count.
     fn awaited_replica(&self, surge: &[ReplicaView<'_>]) -> Option<String> {
         let all = || self.green.iter().chain(&self.own).chain(surge);
-        // A replica that certainly does not serve is a better answer than one without a recent report.
+        // A replica that is known to be down is more informative than one without a recent report.
         let is_down =
             |replica: &&ReplicaView<'_>| matches!(replica.health, ReplicaHealth::Down | ReplicaHealth::Nowhere);
         if let Some(waiting) = all().find(is_down).or_else(|| all().find(|replica| !replica.serves())) {

@@ -13,12 +13,12 @@ pub struct BaseRecord {
     pub systems: BTreeMap<Revision, StorePath>,
     /// The system that the base's nodes are to run. It differs from the declared one only after a rollback.
     pub target: StorePath,
-    /// The last system that a rollout was completed with: the one that a failed rollout goes back to.
+    /// The last successfully rolled-out system: the rollback target.
     pub good: Option<StorePath>,
     /// The good system before that one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub previous: Option<StorePath>,
-    /// The rollout under way, or the last one.
+    /// The current or most recent rollout.
     pub rollout: Rollout,
     /// The version of the state that last changed the base's declaration or rollout. Steps that were decided before it
     /// are refused.

@@ -34,7 +34,7 @@ pub enum BaseStep {
         /// The node.
         node: Name,
     },
-    /// Leaves a node as it is that failed after the rollout had ended.
+    /// Skips a node that failed after the rollout had finished.
     Skip {
         /// The node.
         node: Name,
@@ -46,7 +46,7 @@ pub enum BaseStep {
         /// The nodes.
         nodes: Vec<Name>,
     },
-    /// Holds the rollout, because its trial succeeded.
+    /// Holds the rollout for its bake time or promotion, because the canaries are healthy.
     Hold,
     /// Goes on with the remaining nodes.
     Proceed,
@@ -439,7 +439,7 @@ fn retry(record: &mut BaseRecord, base: &Base, name: &Name, at: Timestamp) -> Re
     if record.rollout.state == RolloutState::Progressing {
         return Err(RolloutRejection::InProgress { subject: RolloutSubject::Base(name.clone()) });
     }
-    // A declaration that is new is tried even if its system has failed before.
+    // A changed spec is rolled out even if its system has failed before.
     match &base.system {
         Some(system) if record.declare(None, base, system, at) => {
             Ok(RolloutEvent::Retried { to: RolloutTarget::System(system.clone()) })

@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 use crate::state::specs::precondition::{ExpectedState, Outdated};
 use crate::state::{BaseStep, JobStep, NodeConditionStep, Rejection, ReplicaChange, SecretStep, SizeChange, SizeGrants, TrustStep, VolumeStep};
 
-/// A change of the state, as the log stores it. All times (`at`) are in milliseconds since 1970, by the clock of the
-/// server that proposed the command. No field may be called like one of [`crate::state::Proposal`], which they are written beside.
+/// A state change, as stored in the Raft log. All times (`at`) are Unix milliseconds on the proposing server's clock. Field names must not
+/// collide with those of [`crate::state::Proposal`], into which they are flattened.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "command", rename_all = "kebab-case")]
 pub enum Command {
-    /// Puts the fleet's applied spec. The declarations of teams stay.
+    /// Applies the fleet's spec. The stacks of teams are unaffected.
     Apply {
         /// The time.
         at: Timestamp,
@@ -23,11 +23,11 @@ pub enum Command {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         expect: Option<ExpectedState>,
     },
-    /// Puts the spec of a team's applied declaration.
+    /// Applies the spec of a team's stack.
     Declare {
         /// The time.
         at: Timestamp,
-        /// The declaration.
+        /// The stack.
         stack: Stack,
         /// Its services, jobs and log sinks.
         spec: Arc<Spec>,
@@ -45,13 +45,13 @@ pub enum Command {
         /// The step.
         change: RepositoryChange,
     },
-    /// Begins, changes or ends the following of a branch.
+    /// Creates, updates or removes a GitOps source.
     SetGitopsSource {
         /// The time.
         at: Timestamp,
         /// The user with whose rights the branch is applied.
         user: Option<Name>,
-        /// The declaration and the branch.
+        /// The stack and its branch.
         change: GitopsSourceRequest,
     },
     /// Takes a step of a followed branch's round.
@@ -72,7 +72,7 @@ pub enum Command {
         /// The moves away from it.
         changes: Vec<Change>,
     },
-    /// Gives an evacuated node its replicas back, because it was heard of within its lease.
+    /// Returns an evacuated node's replicas to it, because it reconnected within its lease.
     RevertEvacuation {
         /// The time.
         at: Timestamp,
@@ -166,14 +166,14 @@ pub enum Command {
     Autoscale {
         /// The time.
         at: Timestamp,
-        /// The changes. Those that no longer fit the state are left out.
+        /// The changes. Stale ones are skipped.
         changes: Vec<ReplicaChange>,
     },
     /// Sets the sizes that the leader has chosen for services.
     Resize {
         /// The time.
         at: Timestamp,
-        /// The changes. Those that no longer fit the state are left out.
+        /// The changes. Stale ones are skipped.
         changes: Vec<SizeChange>,
     },
     /// Gives replicas the sizes that their services want.
@@ -290,7 +290,7 @@ pub enum Command {
         /// The new cluster version.
         to: ClusterVersion,
     },
-    /// Records the begin or the end of a machine's trouble.
+    /// Raises or clears a machine's condition.
     Condition {
         /// The time.
         at: Timestamp,
@@ -339,12 +339,12 @@ pub enum RolloutStep {
         /// True if discovery must not list them yet.
         hidden: bool,
     },
-    /// Ends additional replicas that are no longer needed.
+    /// Removes surge replicas that are no longer needed.
     Drop {
         /// Their indexes.
         indexes: Vec<ReplicaIndex>,
     },
-    /// Holds the rollout, because its trial succeeded.
+    /// Holds the rollout for its bake time or promotion, because the new replicas are healthy.
     Hold,
     /// Goes on with the remaining replicas.
     Proceed,
@@ -370,23 +370,23 @@ pub enum RebalanceStep {
         seen: StateVersion,
         /// The moves, and the placements of replicas that are on no node.
         changes: Vec<Change>,
-        /// The room to keep once they are made. It replaces all reservations.
+        /// The capacity to reserve after the moves. It replaces all reservations.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         reservations: Vec<icefield_api::Reservation>,
     },
-    /// Puts those of the planned reservations in force whose room is free, and drops the others.
+    /// Activates the planned reservations whose capacity is free, and drops the others.
     Hold {
         /// The version of the state in which the room is free.
         seen: StateVersion,
         /// The reservations.
         reservations: Vec<icefield_api::Reservation>,
     },
-    /// Gives up reservations.
+    /// Releases reservations.
     Release {
         /// The reason, which also says which ones.
         cause: crate::state::ReleaseCause,
     },
-    /// Ends the rebalancing early, and gives up all reservations.
+    /// Aborts the rebalance, and releases all reservations.
     End {
         /// The reason.
         reason: String,
@@ -398,8 +398,8 @@ pub enum RebalanceStep {
 pub enum Applied {
     /// The command was applied. The number is the version of the state after it.
     Done(StateVersion),
-    /// The command changed nothing that runs, because the state is as wanted already. The number is the version of the
-    /// state. A spec can still end a scale, if it now declares the same number itself.
+    /// The command was a no-op for everything that runs; holds the current state version. A spec can still clear a manual scale by
+    /// declaring the same count.
     Unchanged(StateVersion),
     /// The command was refused.
     Rejected(Rejection),

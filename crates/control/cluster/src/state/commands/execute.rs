@@ -1,4 +1,4 @@
-//! The way of a command through the state: its checks, the function that carries it out, and its records.
+//! Command execution: checks, dispatch and auditing.
 
 use std::collections::BTreeSet;
 
@@ -9,9 +9,8 @@ use crate::state::{AccessRejection, Applied, Author, Command, Effect, Proposal, 
 use crate::state::nodes::{register};
 
 impl State {
-    /// Applies the command that leads to `version`. Equal states and commands lead to equal states, and a refused
-    /// command changes nothing. Only the first command of a request is carried out; repetitions get the same outcome.
-    /// Commands that users have asked for are recorded in the audit log.
+    /// Applies the command that produces `version`. It is deterministic, and a rejected command changes nothing. Requests are idempotent: a
+    /// retry gets the first outcome. Commands from users are recorded in the audit log.
     pub fn apply(&mut self, version: StateVersion, proposal: impl Into<Proposal>) -> Applied {
         let Proposal { command, request, author, clock_error } = proposal.into();
         if let Some(first) = request.as_ref().and_then(|request| self.requests.outcome(request)) {
@@ -138,7 +137,7 @@ impl State {
                 Some(outdated) => return Applied::Outdated(outdated),
                 None => self.apply_spec(version, at, spec),
             },
-            // `apply` has made an apply of the whole spec of it.
+            // `apply` has already converted it into an apply of the merged spec.
             Command::Declare { .. } => Ok(Effect::Nothing),
             Command::Repository { at, name, by, change } => {
                 self.change_repository(at, name, &by, change).map_err(Into::into)

@@ -3,7 +3,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::{Author, Command, Fingerprint};
 
-/// The request that a command comes from. A request that arrives twice is carried out once.
+/// The client request behind a command. It makes retries idempotent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
     /// The fingerprint of the request's idempotency key.

@@ -6,15 +6,15 @@ use serde::{Deserialize, Serialize};
 use crate::count::{count};
 use crate::state::specs::precondition::{span};
 
-/// The begin or the end of a machine's trouble.
+/// A machine's condition was raised or cleared.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum NodeConditionEvent {
     /// The machine does not answer.
     Unreachable,
-    /// The machine answers again.
+    /// The machine is reachable again.
     Reachable {
-        /// The time for which it was silent.
+        /// The duration of the outage.
         #[serde(with = "icefield_spec::plain_millis")]
         after: Millis,
     },
@@ -50,7 +50,7 @@ impl NodeConditionEvent {
         }
     }
 
-    /// Describes the end of a trouble at `at`.
+    /// Describes a condition that cleared at `at`.
     pub(in crate::state) fn ended(node_condition: &NodeCondition, at: Timestamp) -> Self {
         match node_condition.kind {
             NodeConditionKind::Unreachable => Self::Reachable { after: at - node_condition.since },

@@ -30,7 +30,7 @@ pub enum JobEvent {
         /// The number of attempts that are left.
         left: u32,
     },
-    /// A run ended.
+    /// A run finished.
     Ended {
         /// The number of the run.
         run: u64,

@@ -1,7 +1,7 @@
 //! The events that the state keeps.
 //!
-//! They are kept as data, so that two releases that word an event differently still hold the same state.
-//! [`EventRecord::message`] puts an event into words when somebody reads it.
+//! They are stored as structured data, so that two releases that word an event differently still hold the same state.
+//! [`EventRecord::message`] formats an event when it is read.
 
 mod job;
 mod log;
@@ -109,7 +109,7 @@ pub enum EventDetails {
     Trust(TrustEvent),
     /// A secret or the cluster key changed.
     Secret(SecretEvent),
-    /// A trouble of a machine began or ended.
+    /// A machine's condition was raised or cleared.
     Condition {
         /// The machine.
         machine: Identity,

@@ -30,14 +30,14 @@ pub enum NodeEvent {
     },
     /// The agent was restarted.
     AgentRestarted,
-    /// The node's lease expired, or its agent ended for good.
+    /// The node's lease expired, or its agent shut down.
     Lost {
         /// The reason; may be empty.
         reason: String,
     },
-    /// The node's machine does not answer others, so its ordinary replicas start elsewhere.
+    /// Peers cannot reach the node, so its ordinary replicas are rescheduled.
     Unreachable,
-    /// An unreachable node was heard of within its lease.
+    /// An unreachable node reconnected within its lease.
     Reachable,
     /// A lost node is back.
     Returned {

@@ -43,7 +43,7 @@ pub enum PlacementEvent {
         /// Its node.
         node: Name,
     },
-    /// A node that was to give up a singleton surely no longer runs it.
+    /// A singleton's previous holder is guaranteed to have stopped it.
     Released {
         /// The node.
         node: Name,

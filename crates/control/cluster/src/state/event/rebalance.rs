@@ -19,7 +19,7 @@ pub enum RebalanceEvent {
         /// The number of replicas that were to move.
         moves: u32,
     },
-    /// It ended early.
+    /// It was aborted.
     Ended {
         /// The number of replicas that have not moved.
         left: u64,
@@ -28,14 +28,14 @@ pub enum RebalanceEvent {
         /// The reason; `None` if another spec was applied.
         reason: Option<String>,
     },
-    /// Room is kept for expected replicas.
+    /// Capacity was reserved for expected replicas.
     Reserved {
         /// The number of replicas whose room was free.
         held: u32,
         /// The number of replicas in the plan.
         planned: u32,
     },
-    /// Reservations were given up.
+    /// Reservations were released.
     Released {
         /// Their number.
         released: u32,

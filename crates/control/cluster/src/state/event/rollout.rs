@@ -27,12 +27,12 @@ pub enum RolloutEvent {
     },
     /// The dependencies of the service are ready, so its first replicas start.
     Begun,
-    /// The trial succeeded, and the rollout waits before it goes on.
+    /// The new version is healthy, and the rollout is baking or awaiting promotion.
     Held {
         /// The time for which it waits; `None` if it waits for a confirmation.
         wait: Option<Millis>,
     },
-    /// The trial succeeded, and the rollout goes on.
+    /// The new version is healthy, and the rollout continues.
     Continued,
     /// A blue/green rollout switched to the new replicas.
     Switched {
@@ -61,20 +61,20 @@ pub enum RolloutEvent {
         version: RolloutTarget,
         /// The reason.
         reason: String,
-        /// The version that it goes back to; `None` if it stays where it is.
+        /// The rollback target; `None` if there is no rollback.
         back_to: Option<RolloutTarget>,
     },
     /// A user paused the rollout.
     Paused,
     /// A user resumed the rollout.
     Resumed,
-    /// A user confirmed the rollout, so that it goes on.
+    /// A user promoted the rollout.
     Promoted,
     /// A user undid the rollout.
     Undone {
         /// The version that was undone.
         version: RolloutTarget,
-        /// The version that it goes back to.
+        /// The rollback target.
         back_to: RolloutTarget,
     },
     /// A restart of all replicas started.

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::because;
 
-/// A step of a node on its way to another system.
+/// A step in a node's switch to another system.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SystemEvent {
@@ -27,14 +27,14 @@ pub enum SystemEvent {
         /// The reason for which it failed.
         reason: String,
     },
-    /// A user asked for the earlier system.
+    /// A user rolled the node back.
     Returned {
         /// The earlier system.
         system: StorePath,
         /// The node's base.
         base: Name,
     },
-    /// The node went back to its earlier system by itself.
+    /// The node rolled back automatically.
     RolledBack {
         /// The system that failed.
         system: StorePath,

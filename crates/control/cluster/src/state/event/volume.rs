@@ -20,7 +20,7 @@ pub enum VolumeEvent {
     Found { owner: VolumeOwner, key: Name, node: Name, epoch: Epoch },
     /// A node has reported that a volume is unavailable, or available again.
     Checked { owner: VolumeOwner, key: Name, node: Name, fault: Option<VolumeFault> },
-    /// An operator gave up an owner's data.
+    /// An operator released an owner's volumes.
     Released { owner: VolumeOwner, nodes: BTreeSet<Name> },
     /// An operator chose the copies on a node.
     Chosen { owner: VolumeOwner, node: Name },

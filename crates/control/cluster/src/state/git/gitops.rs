@@ -1,4 +1,4 @@
-//! The branches that the cluster follows. The git endpoints of the servers take turns in fetching and applying them.
+//! GitOps sources. Only one server's git endpoint at a time syncs each source.
 
 use icefield_api::{GitopsSource, GitopsSourceRequest, GitopsStatus, SyncStep, GitLease};
 use icefield_spec::{StackName, Name, Timestamp};
@@ -11,7 +11,7 @@ impl State {
         self.gitops_sources.iter().find(|status| status.stack.as_ref() == stack)
     }
 
-    /// Begins, changes or ends the following of a branch, with the rights of `user`.
+    /// Creates, updates or removes a GitOps source, with the permissions of `user`.
     pub(in crate::state) fn set_gitops_source(
         &mut self,
         at: Timestamp,
@@ -29,7 +29,7 @@ impl State {
             return Err(GitRejection::Stacks { limit });
         }
         self.gitops_sources.retain(|status| status.stack != stack);
-        // A round that is under way loses its turn, and so applies nothing more.
+        // A sync in progress loses its lock, and so applies nothing more.
         self.gitops_sources.extend(source.map(|source| GitopsStatus {
             stack,
             source,

@@ -80,7 +80,7 @@ impl State {
         Ok(Effect::Noted)
     }
 
-    /// Returns true if a trial has put its commit in force, or has removed its stack.
+    /// Returns true if a push in progress has applied its commit, or has removed its stack.
     fn is_applied(&self, name: &RepositoryName, trial: &BranchTrial) -> bool {
         match self.releases.of(&stack_of(name, trial)).first() {
             Some(release) => trial.to.is_some() && release.commit == trial.to && release.entry.version > trial.since,
@@ -88,8 +88,8 @@ impl State {
         }
     }
 
-    /// Returns the command that takes back what an interrupted push has put in force; `None` if there is nothing to take back, or
-    /// no way. A rollback and a deletion are not taken back.
+    /// Returns the command that rolls back an interrupted push; `None` if that is unnecessary or impossible. Rollbacks and deletions are
+    /// not reverted.
     pub(crate) fn undo_trial(&self, name: &RepositoryName, trial: &BranchTrial, at: Timestamp) -> Option<Command> {
         let stack = stack_of(name, trial);
         let before = self.releases.of(&stack).get(1);
@@ -110,7 +110,7 @@ impl State {
         })
     }
 
-    /// Refuses one more repository of the user `by`.
+    /// Enforces the repository quota of the user `by`.
     fn check_repositories(&self, at: Timestamp, by: &str, policy: &PushPolicy) -> Result<(), GitRejection> {
         let own = self.repositories.values().filter(|other| other.creator == by && !is_abandoned(other, at));
         match own.count() < policy.repositories as usize {
@@ -119,7 +119,7 @@ impl State {
         }
     }
 
-    /// Returns the bytes that the user `by` takes up if the repository `name` is `changed`.
+    /// Returns the storage that the user `by` would use, in bytes, if the repository `name` were `changed`.
     fn stored_by(&self, by: &str, name: &RepositoryName, changed: &Repository) -> u64 {
         let others = self.repositories.iter().filter(|(other, _)| *other != name).map(|(_, other)| &**other);
         let packs = others.chain([changed]).flat_map(|repository| &repository.packs);

@@ -6,7 +6,7 @@ use icefield_plan::PlannedUnit;
 use icefield_spec::{Job, Name, ReplicaIndex, Revision, ServiceName, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// The number of ended runs that are kept.
+/// The number of finished runs to retain.
 const HISTORY: usize = 10;
 /// The number of attempts of a run that are kept.
 const ATTEMPTS: usize = 10;
@@ -35,7 +35,7 @@ pub struct JobRecord {
     /// The run under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<JobRun>,
-    /// The ended runs, newest last.
+    /// The finished runs, newest last.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub history: VecDeque<JobRun>,
 }
@@ -56,7 +56,7 @@ impl JobRecord {
         }
     }
 
-    /// Returns the attempt that has not ended, with its revision.
+    /// Returns the active attempt, with its revision.
     pub fn open(&self) -> Option<(Revision, &JobAttempt)> {
         let run = self.run.as_ref()?;
         Some((run.revision, run.open()?))

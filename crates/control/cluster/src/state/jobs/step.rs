@@ -38,7 +38,7 @@ pub enum JobStep {
         /// The number of the run.
         run: u64,
     },
-    /// Records the end of an attempt, as its node has reported it.
+    /// Records the result of an attempt, as reported by its node.
     Ended {
         /// The attempt.
         index: ReplicaIndex,
@@ -50,7 +50,7 @@ pub enum JobStep {
         /// The time that it ran for.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         took: Option<Millis>,
-        /// A message about its end.
+        /// The termination message.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         message: Option<String>,
     },
@@ -160,7 +160,7 @@ impl State {
         }
     }
 
-    /// Takes an attempt that has ended off its node at once.
+    /// Removes a finished attempt from its node immediately.
     fn give_up(&mut self, version: StateVersion, replica: &ReplicaId) {
         self.holders.forget(replica);
         if let Some(node) = self.placed.get(replica).map(|assignment| assignment.node.clone()) {
@@ -255,7 +255,7 @@ impl State {
         }
     }
 
-    /// Keeps the jobs without a schedule of a declaration from running, because it was rolled back.
+    /// Skips the one-off jobs of a stack, because it was rolled back.
     pub(in crate::state) fn skip_jobs_of(&mut self, stack: &StackName) {
         let Some(spec) = self.spec.clone() else { return };
         for (name, job) in spec.jobs.iter().filter(|(name, _)| spec.declared_by.get(*name) == Some(stack)) {

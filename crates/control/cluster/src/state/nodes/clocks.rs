@@ -1,4 +1,4 @@
-//! The grades of the nodes' clocks, which placement goes by.
+//! The accuracy grades of node clocks, an input to placement.
 
 use std::collections::{BTreeMap, BTreeSet};
 

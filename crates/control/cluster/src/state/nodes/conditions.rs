@@ -15,11 +15,11 @@ pub struct NodeConditions(Vec<NodeCondition>);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum NodeConditionStep {
-    /// The trouble has begun.
+    /// The condition was raised.
     Begin,
-    /// The trouble is over.
+    /// The condition has cleared.
     End,
-    /// The machine no longer belongs to the cluster, so there is no event for the end.
+    /// The machine has left the cluster, so the condition is dropped without an event.
     Forget,
 }
 
@@ -59,7 +59,7 @@ impl NodeConditions {
 }
 
 impl State {
-    /// Records the begin or the end of a trouble.
+    /// Raises or clears a condition.
     pub(in crate::state) fn node_condition(&mut self, at: Timestamp, node_condition: NodeCondition, step: NodeConditionStep) -> Effect {
         let NodeConditions(all) = &mut self.node_conditions;
         let same = |one: &NodeCondition| one.machine == node_condition.machine && one.kind.is_like(&node_condition.kind);

@@ -1,4 +1,4 @@
-//! The replacement of the replicas of an unreachable node before its lease has expired, and the way back.
+//! Early failover of an unreachable node's replicas before its lease expires, and its reversal.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use crate::state::{Effect, Rejection, State, NotFound};
 
 /// The replicas that were started elsewhere because their node is unreachable.
 ///
-/// The node gets no plan meanwhile. So if it is only cut off for a moment, its replicas still run when they are taken back.
+/// The node gets no new config meanwhile. So after a brief partition, its replicas are still running when the evacuation is reverted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evacuation {
     /// The places that they had on the node.

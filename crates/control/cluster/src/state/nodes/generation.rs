@@ -8,7 +8,7 @@ use crate::state::{State};
 impl State {
     /// Returns the newest generation of `node`; `None` if no spec has declared the node since it registered.
     ///
-    /// The plan is not stored: it is computed from the rest of the state.
+    /// The config is not stored: it is derived from the rest of the state.
     pub fn node_config(&self, node: &Name) -> Option<Generation> {
         let record = self.nodes.get(node)?;
         Some(Generation { number: record.generation, hash: record.hash?, config: self.plan(node)? })
@@ -19,7 +19,7 @@ impl State {
         if self.unreachable.contains_key(node) { None } else { self.node_config(node) }
     }
 
-    /// Starts a new generation for each of `nodes` whose plan has changed.
+    /// Starts a new generation for each of `nodes` whose config has changed.
     pub(in crate::state) fn refresh<'n>(&mut self, nodes: impl IntoIterator<Item = &'n Name>) {
         for node in nodes {
             let Some(hash) = self.plan(node).map(|plan| plan.hash()) else { continue };

@@ -33,12 +33,12 @@ pub struct NodeRecord {
     pub cordoned: bool,
     /// True if all replicas are to leave the node.
     pub draining: bool,
-    /// The grade of its clock; `None` if it has no source of time, or was not heard of since it has one.
+    /// The grade of its clock; `None` if it has no time source, or has not reported since it got one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock: Option<crate::state::ClockGrade>,
     /// The number of the newest generation.
     pub generation: GenerationNumber,
-    /// The hash of the newest generation's plan; `None` if no spec has declared the node yet.
+    /// The hash of the newest generation's config; `None` if no spec has declared the node yet.
     pub hash: Option<icefield_spec::Revision>,
 }
 

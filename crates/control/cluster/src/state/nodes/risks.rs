@@ -19,7 +19,7 @@ impl State {
         if self.risk_policy() == Some(RiskPolicy::Avoid) { self.risks.get(node).map(|risk| risk.level) } else { None }
     }
 
-    /// Records the risks of nodes; `None` ends one.
+    /// Records the failure risks of nodes; `None` clears one.
     pub(in crate::state) fn set_risks(&mut self, at: Timestamp, changes: BTreeMap<Name, Option<Risk>>) -> Effect {
         let mut events = EventBatch::new(at);
         let mut effect = Effect::Nothing;

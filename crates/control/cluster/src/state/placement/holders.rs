@@ -57,7 +57,7 @@ impl State {
         if self.recovery.is_some() {
             return true;
         }
-        // Every heartbeat asks this, and most clusters have no singletons.
+        // Fast path: this runs on every heartbeat, and most clusters have no singletons.
         if self.holders.is_empty() {
             return false;
         }
@@ -69,7 +69,7 @@ impl State {
         self.unit(service, revision).is_some_and(|planned| planned.unit.is_singleton())
     }
 
-    /// Returns the node that must give up `replica` before the replica can be placed at `to`.
+    /// Returns the node that must release `replica` before it can be placed at `to`.
     pub(in crate::state) fn holder_before(&self, replica: &ReplicaId, to: &Assignment) -> Option<&Name> {
         let holder = self.holders.get(replica).or_else(|| {
             let becomes = self.is_singletons_revision(&replica.service, to.revision);

@@ -1,4 +1,4 @@
-//! Room on nodes that is kept for the replicas that forecasts expect.
+//! Node capacity that is reserved for forecast replicas.
 //!
 //! A rebalancing *plans* reservations. When its moves have ended, the leader *holds* those whose room is free. Placement then sees the
 //! room as part of the node's reserve, until the service grows into it.
@@ -17,21 +17,21 @@ use crate::state::{Effect, Rejection, State};
 pub struct Reservations {
     /// Those that wait for the end of a rebalancing.
     pub(crate) planned: Vec<Reservation>,
-    /// Those in force, by node. No list is empty.
+    /// The active reservations, by node. No list is empty.
     pub(crate) held: BTreeMap<Name, Vec<Reservation>>,
     /// The services that have grown into their room since the last placement.
     pub(crate) claimed: BTreeSet<ServiceName>,
 }
 
-/// The reason why reservations are given up.
+/// The reason why reservations are released.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ReleaseCause {
     /// Their time is over.
     Expired,
-    /// A running replica would otherwise have no node. All are given up.
+    /// A running replica would otherwise be unplaced. All are released.
     Needed,
-    /// A user has stopped the rebalancing. All are given up.
+    /// A user stopped the rebalance. All are released.
     Stopped,
 }
 
@@ -41,17 +41,17 @@ impl Reservations {
         *self == Self::default()
     }
 
-    /// Returns those in force.
+    /// Returns the active reservations.
     pub fn held(&self) -> impl Iterator<Item = &Reservation> {
         self.held.values().flatten()
     }
 
-    /// Returns the room that is kept on a node.
+    /// Returns the reserved capacity of a node.
     pub(crate) fn on(&self, node: &Name) -> Size {
         self.held.get(node).into_iter().flatten().fold(Size::default(), |sum, own| add(sum, own.size))
     }
 
-    /// Gives up all, and returns the effect of that.
+    /// Releases all reservations.
     pub(in crate::state) fn clear(&mut self) -> Effect {
         match std::mem::take(self) {
             before if before.is_empty() => Effect::Nothing,
@@ -66,7 +66,8 @@ impl Reservations {
         self.planned.retain(keeps);
     }
 
-    /// Gives up one for each replica that a service has gained, and all of services that are changed or gone, or on nodes that are gone.
+    /// Releases one reservation for each replica that a service has gained, and all those of changed or removed services and of removed
+    /// nodes.
     pub(in crate::state) fn follow(&mut self, before: Option<&Spec>, spec: &Spec) {
         let mut claims: BTreeMap<ServiceName, u32> = BTreeMap::new();
         self.retain(|own| {
@@ -91,7 +92,7 @@ pub(crate) fn add(a: Size, b: Size) -> Size {
 }
 
 impl State {
-    /// Puts `fitting` in force in the place of the planned reservations.
+    /// Replaces the planned reservations with `fitting`, and activates them.
     pub(in crate::state) fn hold_reservations(
         &mut self,
         at: Timestamp,

@@ -16,7 +16,7 @@ impl State {
         self.spec.as_ref().and_then(|spec| spec.mesh.as_ref()).is_some_and(|mesh| mesh.locality)
     }
 
-    /// Returns the measured traffic of `caller` that counts. A declaration by either of two services replaces the measurement.
+    /// Returns the measured traffic of `caller` that counts for placement. Traffic declared by either service overrides the measurement.
     pub(crate) fn measured_traffic(&self, caller: &ServiceName) -> BTreeMap<ServiceName, Bytes> {
         let declared = |name| Some(&self.spec.as_ref()?.services.get(name)?.rules.talks_to);
         let is_undeclared = |one, other| declared(one).is_some_and(|partners| !partners.contains_key(other));

@@ -41,7 +41,7 @@ pub enum AccessRejection {
         /// The namespaces that the author may change.
         allowed: BTreeSet<Name>,
     },
-    /// A declaration or a repository of another team.
+    /// A stack or a repository of another team.
     #[error("{author} may only use namespaces {}, but this needs {}", names(.allowed), .needed.as_ref().map_or("all", Name::as_str))]
     Team {
         /// The author.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum GitRejection {
-    /// The lease of a push or a round has ended, or another one comes first.
+    /// The lease of a push or sync has expired, or another one is ahead in the queue.
     #[error("the lock expired because this server lost contact with the others; try again")]
     LockLost,
     /// Too many pushes wait for the repository.
@@ -18,7 +18,7 @@ pub enum GitRejection {
         /// The quota.
         limit: u32,
     },
-    /// The user's pushes would take up more than allowed.
+    /// The user's pushes would exceed the storage quota.
     #[error("storage quota exceeded: your repositories would use {needed} of {limit}; delete branches, or ask an operator")]
     Storage {
         /// The size with this push.

@@ -1,8 +1,7 @@
 //! The reasons for which the state refuses a command.
 //!
-//! They are kept as data, because the outcomes of requests are part of the replicated state: two releases that word a
-//! refusal differently still hold the same state. `Display` words a refusal for people, [`Rejection::code`] sorts it for
-//! programs.
+//! They are stored as structured data, because request outcomes are part of the replicated state: two releases that word a rejection
+//! differently must still hold the same state. `Display` gives the message, and [`Rejection::code`] the API error code.
 
 mod access;
 mod git;

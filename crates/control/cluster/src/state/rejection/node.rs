@@ -7,7 +7,7 @@ use crate::count::count;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum NodeRejection {
-    /// The node's agent has never been heard of.
+    /// The node's agent has never registered.
     #[error("node {node} is declared and has not joined yet; try again once its agent runs")]
     NotJoined {
         /// The node.
@@ -19,7 +19,7 @@ pub enum NodeRejection {
         /// The node.
         node: Name,
     },
-    /// A node that answers is removed only when it is drained.
+    /// An online node must be drained before it is removed.
     #[error(
         "node {node} {}; drain it first (`icefield node drain {node} --wait`), or remove it anyway with --force",
         drained(*.draining, *.replicas)

@@ -29,7 +29,7 @@ pub enum NotFound {
     /// A join token.
     #[error("join token {0} not found; `icefield auth join-token list` shows all join tokens")]
     JoinToken(TokenId),
-    /// A person or program with a token.
+    /// A user with a token.
     #[error("{0} has no token; `icefield auth token list` shows who has one")]
     User(Name),
 }

@@ -72,7 +72,7 @@ pub enum PlaceRejection {
         /// The revision.
         revision: Revision,
     },
-    /// A node that is to run a singleton cannot have given it up.
+    /// A node cannot release a singleton that is still placed on it.
     #[error("cannot release {replica}: it is still placed on {node}")]
     StillPlaced {
         /// The replica.

@@ -54,7 +54,7 @@ pub enum RestartRejection {
         /// The service.
         service: ServiceName,
     },
-    /// A rollout waits for confirmation, or for its hold to end.
+    /// A rollout is baking or awaiting promotion.
     #[error(
         "a rollout of {service} is baking or awaiting promotion; `icefield service restart {service}/N` restarts one replica at once"
     )]

@@ -9,12 +9,12 @@ use crate::state::{RolloutSubject, RolloutTarget};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum RolloutRejection {
-    /// The step is for another revision than the rollout leads to.
+    /// The step does not match the rollout's target revision.
     #[error("the rollout of {subject} targets {}, not {}", .target.short(), .step.short())]
     OtherTarget {
         /// The service or base.
         subject: RolloutSubject,
-        /// The revision that the rollout leads to.
+        /// The rollout's target revision.
         target: Revision,
         /// The revision that the step is for.
         step: Revision,
@@ -117,7 +117,7 @@ pub enum RolloutRejection {
         /// The service or base.
         subject: RolloutSubject,
     },
-    /// The service has the revision that it is to go back to.
+    /// The service is already at the rollback target.
     #[error("{service} is already at {}", .revision.short())]
     AlreadyAt {
         /// The service.
@@ -143,7 +143,7 @@ pub enum RolloutRejection {
         /// Its version.
         current: RolloutTarget,
     },
-    /// There is no earlier version that was proven to work.
+    /// There is no earlier known-good version.
     #[error("no good {} of {subject} before {} to roll back to", .current.noun(), .current.short())]
     NoRollbackTarget {
         /// The service or base.

@@ -24,7 +24,7 @@ pub enum TrustRejection {
     /// Only one rotation can be under way.
     #[error("a CA rotation is in progress: {}", phase(*.0))]
     Rotating(RotationPhase),
-    /// The rotation has gone on or ended since.
+    /// The rotation has since advanced or finished.
     #[error("the CA rotation is no longer in this phase")]
     NotRotating,
     /// A rotation needs the keys of all machines: otherwise others could renew certificates in their names.

@@ -137,9 +137,9 @@ impl State {
     /// Completes a spec that has the numbers of replicas of its file: with the fixed ports of the services that it
     /// uses, the numbers of replicas that users have set, and the newest version of each secret.
     ///
-    /// If the author may only change `namespaces` (all if empty), services and jobs outside of them keep their
-    /// versions. So the author neither runs a finished job of others again because of a new secret, nor fails because
-    /// one of others was removed by force. The same holds for those of other declarations than `part`.
+    /// If the author is restricted to `namespaces` (all if empty), services and jobs outside them keep their secret versions. So the author
+    /// neither reruns another tenant's finished job because of a new secret, nor fails because another tenant's secret was force-removed.
+    /// The same applies to stacks other than `part`.
     ///
     /// # Errors
     /// The missing secrets.

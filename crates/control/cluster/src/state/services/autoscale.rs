@@ -27,7 +27,7 @@ pub struct ReplicaChange {
 }
 
 impl State {
-    /// Carries out the changes that the declarations allow, and that no user has overtaken.
+    /// Applies the changes that the specs allow and that no manual scale has superseded.
     pub(in crate::state) fn autoscale(&mut self, version: StateVersion, at: Timestamp, changes: Vec<ReplicaChange>) -> Effect {
         let Some(before) = self.spec.clone() else { return Effect::Nothing };
         let mut spec = Spec::clone(&before);
@@ -50,7 +50,8 @@ impl State {
         Effect::Basis
     }
 
-    /// True if the autoscaler has added the replica and it has no node. It is taken back unless it finds one, and must stop no apply.
+    /// True if the autoscaler has added the replica and it is unplaced. It is removed again unless it finds a node, and must not block an
+    /// apply.
     pub(crate) fn is_tentative_replica(&self, replica: &ReplicaId) -> bool {
         let service = self.spec.as_ref().and_then(|spec| spec.services.get(&replica.service));
         let min =
@@ -67,7 +68,7 @@ impl State {
         let pinned = self.scales.lasting(spec);
         for (name, service) in &mut spec.services {
             let before = self.spec.as_ref().and_then(|spec| spec.services.get(name)).unwrap_or(service);
-            // Another `min` is the way to accept a proposal.
+            // Users accept a recommendation by changing `min`.
             let has_other_min =
                 |auto: &Autoscale| before.autoscale.as_ref().is_some_and(|before| before.min != auto.min);
             let chosen = service.autoscale.as_ref().map(|auto| match auto.recommend && has_other_min(auto) {

@@ -15,7 +15,7 @@ pub struct ServiceRecord {
     pub units: BTreeMap<Revision, PlannedUnit>,
     /// The revision that replicas are to have. It differs from the declared one only after a rollback.
     pub target: Revision,
-    /// The last revision that a rollout was completed with: the one that a failed rollout goes back to.
+    /// The last successfully rolled-out revision: the rollback target.
     pub good: Option<Revision>,
     /// The good revision before that one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -35,7 +35,7 @@ pub struct ServiceRecord {
     pub sizes: Option<ChosenSizes>,
     /// The last version with a change that steps of the rollout depend on: of the declaration or the rollout itself.
     pub basis: StateVersion,
-    /// The rollout under way, or the last one.
+    /// The current or most recent rollout.
     pub rollout: Rollout,
     /// The earlier rollouts, newest last.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
@@ -214,8 +214,8 @@ impl ServiceRecord {
             self.rollout.retired.clear();
         } else {
             let before = before.filter(|before| !before.daemon);
-            // A placed replica that is not the service's own is about to end, so its index is not used for a new one.
-            // But a replica with volumes must keep its index, to get its data back when it is declared again.
+            // A placed replica that is not a regular one is about to stop, so its index is not reused. But a replica with volumes must keep
+            // its index, to get its data back when it is declared again.
             let there =
                 if service.unit.volumes.is_empty() { placed.keys().copied().collect() } else { Default::default() };
             self.scale(before.map_or(service.replicas, |before| before.replicas), service.replicas, &there, at);
@@ -241,8 +241,8 @@ impl ServiceRecord {
         self.rollout = next;
     }
 
-    /// Puts a completed way back into the history if `declared` is the revision that it led to. Otherwise the next
-    /// declaration would overwrite the reason for which the other revision was given up.
+    /// Archives a completed rollback if `declared` is its target. Otherwise the next spec would overwrite the reason why the other revision
+    /// was abandoned.
     pub(in crate::state) fn archive_rollback(&mut self, declared: Revision, at: Timestamp) {
         let rollout = &self.rollout;
         if rollout.state == RolloutState::RolledBack && self.target == declared && rollout.to != declared {
@@ -252,7 +252,7 @@ impl ServiceRecord {
         }
     }
 
-    /// Turns a way back into a rollout, because the revision that it leads to is declared now.
+    /// Turns a rollback into a regular rollout, because its target is now the declared revision.
     fn adopt_rollback(&mut self, revision: Revision, at: Timestamp) {
         self.rollout.from = Some(self.rollout.to);
         self.rollout.to = revision;

@@ -144,7 +144,7 @@ impl RolledService<'_> {
         Ok(Effect::Basis)
     }
 
-    /// Adds replicas beside the service's own; `hidden` ones are not listed by discovery.
+    /// Adds surge replicas; `hidden` ones are not listed by service discovery.
     pub(in crate::state) fn add(&mut self, indexes: &[ReplicaIndex], hidden: bool) -> Result<Effect, RolloutRejection> {
         let Some(declared) = self.declared.filter(|declared| !declared.daemon) else {
             return Err(RolloutRejection::Daemon { service: self.service.clone() });
@@ -176,7 +176,7 @@ impl RolledService<'_> {
         Ok(Effect::Basis)
     }
 
-    /// Ends additional replicas that are no longer needed.
+    /// Removes surge replicas that are no longer needed.
     pub(in crate::state) fn drop_additional(&mut self, indexes: &[ReplicaIndex]) -> Result<(), RolloutRejection> {
         let rollout = &mut self.record.rollout;
         let mut any = false;
@@ -187,7 +187,7 @@ impl RolledService<'_> {
         if any { Ok(()) } else { Err(RolloutRejection::NotAdditional { service: self.service.clone() }) }
     }
 
-    /// Holds the rollout, because its trial succeeded.
+    /// Holds the rollout for its bake time or promotion, because the new replicas are healthy.
     pub(in crate::state) fn hold(&mut self) -> Result<RolloutEvent, RolloutRejection> {
         if self.record.rollout.phase == RolloutPhase::Held {
             return Err(RolloutRejection::Held { subject: self.subject() });

@@ -88,7 +88,7 @@ fn retry(
     if record.rollout.outcome() == RolloutState::Progressing {
         return Err(RolloutRejection::InProgress { subject: subject() });
     }
-    // A declaration that is new is tried even if its revision has failed before.
+    // A changed spec is rolled out even if its revision has failed before.
     match record.declare(service, None, declared, placed, at) {
         true => Ok(RolloutEvent::Retried { to: RolloutTarget::Revision(record.target) }),
         false => Err(RolloutRejection::NothingToRetry { subject: subject() }),

@@ -200,7 +200,7 @@ pub enum RolloutSubject {
     Base(Name),
 }
 
-/// The version that a rollout leads to or comes from.
+/// The source or target version of a rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RolloutTarget {

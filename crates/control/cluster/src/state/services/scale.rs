@@ -113,7 +113,7 @@ impl State {
         let after = number(&spec);
         let min = spec.services.get(service).and_then(|service| service.autoscale.as_ref()).map(|auto| auto.min);
         let declared = min.or(self.scales.get(service).map(|scale| scale.declared)).unwrap_or(before);
-        // Any number of a person stops the autoscaler, even the one that the service has.
+        // Any manual scale suspends the autoscaler, even to the current count.
         let is_reset = if min.is_some() { replicas.is_none() } else { after == declared };
         if before == after && is_reset == self.scales.get(service).is_none() {
             return Ok(Effect::Nothing);

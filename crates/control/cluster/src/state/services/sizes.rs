@@ -1,7 +1,7 @@
 //! Sizes of replicas that the leader has chosen by their use.
 //!
-//! A change has two steps. First the service wants another size. Then each replica is granted it, as soon as its node has room and it may
-//! restart, if it has to. So a new size never takes a replica off its node.
+//! A resize has two steps. First the service's desired size changes. Then each replica is granted it, as soon as its node has capacity and
+//! it may restart, if it has to. So a resize never evicts a replica.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -122,7 +122,7 @@ impl State {
             .any(|(index, _, unit)| record.size_of(index, unit).memory != record.desired_size(unit).memory)
     }
 
-    /// Carries out the changes that the declarations allow, and that no other change has overtaken.
+    /// Applies the changes that the specs allow and that no other change has superseded.
     pub(in crate::state) fn resize(&mut self, at: Timestamp, changes: Vec<SizeChange>) -> Effect {
         let mut events = EventBatch::new(at);
         let mut effect = Effect::Nothing;

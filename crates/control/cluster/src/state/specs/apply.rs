@@ -43,8 +43,8 @@ impl State {
         }
     }
 
-    /// Returns the nodes whose plans may differ between `before` and the applied spec. A change of a service does not
-    /// matter here: a plan only lists the replicas that are placed on its node.
+    /// Returns the nodes whose configs may differ between `before` and the applied spec. Service changes do not matter here: a config only
+    /// lists the replicas placed on its node.
     fn redeclared(&self, before: Option<&Spec>) -> Vec<Name> {
         let Some(spec) = self.spec.as_deref() else { return Vec::new() };
         let before = before.filter(|before| before.cluster == spec.cluster);
@@ -94,7 +94,7 @@ impl State {
             .collect()
     }
 
-    /// Applies a spec without updating the nodes' plans. Returns the events that the caller must log.
+    /// Applies a spec without updating node configs. Returns the events that the caller must log.
     pub(crate) fn adopt(&mut self, version: StateVersion, at: Timestamp, spec: ResolvedSpec) -> EventBatch {
         let spec = spec.into_spec();
         let mut events = EventBatch::new(at);

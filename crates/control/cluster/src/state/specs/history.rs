@@ -23,7 +23,7 @@ impl State {
         spec: &Spec,
     ) {
         let mut changed = changed_services(before, spec);
-        // A scale or a secret names no declaration. An apply does, and corrects this afterwards.
+        // A scale or a secret change names no stack. An apply does, and corrects this afterwards.
         let owners: BTreeSet<_> = changed.iter().map(|name| spec.declared_by.get(name)).collect();
         let stack = if owners.len() == 1 { owners.first().and_then(|owner| owner.cloned()) } else { None };
         let more_changed = changed.len().saturating_sub(HistoryEntry::MAX_NAMED) as u64;
@@ -80,7 +80,7 @@ pub struct RetainedSpecs(VecDeque<RetainedSpec>);
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct RetainedSpec {
-    /// The version that put it in force.
+    /// The state version that applied it.
     version: StateVersion,
     /// Its size as JSON, in bytes.
     bytes: u64,
@@ -98,7 +98,7 @@ impl RetainedSpecs {
         self.0.iter().map(|kept| &*kept.spec)
     }
 
-    /// Adds the spec that was in force until now, and drops the oldest ones beyond the limits.
+    /// Adds the previously applied spec, and drops the oldest ones beyond the limits.
     fn add(&mut self, version: StateVersion, spec: Arc<Spec>) {
         if self.0.back().is_some_and(|last| last.spec == spec) {
             return;
@@ -127,7 +127,7 @@ impl State {
         Some(PreviousSpec { version, spec, scales: self.scales.clone() })
     }
 
-    /// Keeps the spec that was in force before `version`, if that version has put another one in force.
+    /// Retains the previous spec, if `version` has replaced it.
     pub(in crate::state) fn retain_spec(&mut self, version: StateVersion, before: Option<PreviousSpec>) {
         let is_new = self.history.back().is_some_and(|entry| entry.version == version);
         if let Some(PreviousSpec { version, spec, scales }) = before
@@ -137,8 +137,7 @@ impl State {
         }
     }
 
-    /// Returns the fleet's spec as `version` put it in force, with the numbers of replicas of its file; `None` if
-    /// it is not kept.
+    /// Returns the fleet's spec as applied at `version`, with its declared replica counts; `None` if it is not retained.
     pub fn spec_of(&self, version: StateVersion) -> Option<Arc<Spec>> {
         if self.history.back().is_some_and(|entry| entry.version == version) {
             return self.spec.as_ref().map(|spec| of_fleet(self.scales.taken_out(spec)));
@@ -161,7 +160,7 @@ impl State {
     }
 }
 
-/// Returns a spec without the declarations of teams, which keep their own past releases.
+/// Returns a spec without the teams' stacks, which have their own release history.
 fn of_fleet(spec: Arc<Spec>) -> Arc<Spec> {
     if spec.declared_by.is_empty() { spec } else { Arc::new(Arc::unwrap_or_clone(spec).into_part(None)) }
 }

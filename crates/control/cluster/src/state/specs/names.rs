@@ -7,8 +7,8 @@ use icefield_spec::{Name, NotFound, ServiceIndex, ServiceName, ServiceRef};
 use crate::state::{State};
 
 impl State {
-    /// Finds the service or job that a person calls `written`, who may change `namespaces` (all if empty). It is the one
-    /// of these namespaces, else the one without a namespace, else the only one of that name.
+    /// Resolves the service or job name `written` for a user of `namespaces` (all if empty). A match in these namespaces wins, then one
+    /// without a namespace, then a unique match anywhere.
     ///
     /// # Errors
     /// There is none, or several have this name.

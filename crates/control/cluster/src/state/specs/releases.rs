@@ -1,4 +1,4 @@
-//! The stacks of teams beside the fleet's, and their past releases.
+//! The stacks of teams, and their release history.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -70,7 +70,7 @@ impl RetainedReleases {
     }
 }
 
-/// The release that a command is about to put in force.
+/// The release that a command is about to apply.
 pub(in crate::state) struct NewRelease {
     pub(in crate::state) stack: Stack,
     spec: Arc<Spec>,

@@ -61,7 +61,7 @@ impl Enrollment {
         self.starts.max(self.newest)
     }
 
-    /// Returns the end of the machine's newest certificate.
+    /// Returns the expiry of the machine's newest certificate.
     pub fn ends(&self) -> Timestamp {
         self.latest() + LIFETIME
     }
@@ -151,5 +151,5 @@ pub const VALIDITY: Duration = Duration::from_secs(30 * 24 * 3600);
 /// The time by which the start of a certificate lies before its issue.
 pub(super) const BACKDATE: Millis = Millis::new(CertificateAuthority::BACKDATE.as_millis() as u64);
 
-/// The time from the start of a certificate to its end.
+/// The validity period of a certificate.
 pub(super) const LIFETIME: Millis = Millis::new(VALIDITY.as_millis() as u64 + BACKDATE.get());

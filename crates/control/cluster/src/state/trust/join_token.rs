@@ -17,7 +17,7 @@ pub struct JoinRecord {
     pub name: Option<Name>,
     /// The time when the token expires.
     pub expires: Timestamp,
-    /// The user who made it.
+    /// The user who created it.
     pub by: String,
     /// The use of the token; `None` if it was not used yet.
     #[serde(default, skip_serializing_if = "Option::is_none")]

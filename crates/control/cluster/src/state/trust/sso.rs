@@ -18,7 +18,7 @@ pub(super) const MAX_SESSIONS_PER_USER: usize = 500;
 pub struct SsoSession {
     /// The user. All sessions with one name have the same identity and rights.
     pub user: Name,
-    /// A hash of the identity at the provider. A person has a user for each set of rights.
+    /// A hash of the identity at the provider. One identity has a separate user for each set of permissions.
     pub identity: Revision,
     /// The rights, and one token.
     pub record: UserRecord,

@@ -167,7 +167,7 @@ impl State {
 
 /// The outcome of a step.
 enum StepOutcome {
-    /// The state is as wanted already.
+    /// The step was a no-op.
     Unchanged,
     /// The state has changed, without an event.
     Changed,

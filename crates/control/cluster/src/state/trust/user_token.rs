@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::Trust;
 use crate::state::{Rejection, TrustRejection, NotFound};
 
-/// A user, person or program, with its role and its tokens.
+/// A user or service account, with its role and its tokens.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct UserRecord {
     /// The role.

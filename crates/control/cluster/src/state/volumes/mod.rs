@@ -229,7 +229,7 @@ impl State {
         self.spec.as_ref().is_some_and(|spec| spec.jobs.contains_key(name))
     }
 
-    /// Writes the volumes of the node's replicas into its plan.
+    /// Writes the volumes of the node's replicas into its config.
     pub(super) fn plan_volumes(&self, plan: &mut NodeConfig) {
         plan.recovering = self.recovery.is_some();
         self.plan_moves(plan);
@@ -247,7 +247,7 @@ impl State {
         }
     }
 
-    /// Returns the nodes whose plans may have changed since the volumes were `before`, and their moves `moves_before`.
+    /// Returns the nodes whose configs may have changed since the volumes were `before`, and their moves `moves_before`.
     pub(super) fn nodes_with_changed_volumes(
         &self,
         before: &VolumeTable,

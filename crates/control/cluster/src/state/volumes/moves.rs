@@ -226,7 +226,7 @@ impl State {
         self.moves.values().flat_map(VolumeMove::nodes).cloned().collect()
     }
 
-    /// Writes the volumes that `plan`'s node sends or fetches into the plan.
+    /// Adds the volumes that a node sends or fetches to its config.
     pub(super) fn plan_moves(&self, plan: &mut NodeConfig) {
         for (replica, VolumeMove { from, to, epochs, .. }) in &self.moves {
             for record in self.volumes.attached(&VolumeOwner::of(replica, false)) {

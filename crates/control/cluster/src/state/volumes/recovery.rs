@@ -1,7 +1,7 @@
-//! The time after a restore, in which nodes may have newer data and newer plans than the state.
+//! Recovery after a restore, when nodes may have newer data and configs than the state.
 //!
-//! Agents then keep their replicas with volumes as they are, whatever their plans say. The leader compares their reports with the
-//! state, and ends the recovery when nothing differs (`reconcile::recovery`).
+//! Agents then leave their replicas with volumes untouched, whatever their configs say. The leader compares their reports with the state,
+//! and completes the recovery when nothing differs (`reconcile::recovery`).
 
 use icefield_api::StateVersion;
 use icefield_placement::ReplicaId;

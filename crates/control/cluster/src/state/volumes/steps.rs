@@ -17,7 +17,7 @@ use crate::state::{Effect, Rejection, State, VolumeRejection};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum VolumeStep {
-    /// Gives up an owner's data, which stays on its node. The owner gets empty volumes.
+    /// Releases an owner's volumes; the data stays on its node. The owner gets empty volumes.
     Release {
         /// The owner.
         owner: VolumeOwner,
