@@ -146,7 +146,7 @@ fn specs_that_would_take_all_memory() {
         (unit(""), 200, "changes"),
         (template(set), 422, "more than 64 MiB of memory"),
         (template(&format!("{{{{ 1{} }}}}", "+1".repeat(400_000))), 422, "more than 2000 tokens"),
-        (tolerate(14_000_000), 413, "at most 768 MiB"),
+        (tolerate(14_000_000), 413, "the limit is 768 MiB"),
         (tolerate(7_000_000), 422, "7000001 entries; the limit is 1000"),
     ] {
         let (found, body) = plan(service);

@@ -111,8 +111,8 @@ fn a_spec_is_checked_with_its_templates() {
     assert!(problems[2].contains("unknown template variable \"nothing\""), "{problems:#?}");
     assert!(problems[0].contains("when there are no endpoints"), "{problems:#?}");
     assert!(problems[1].starts_with("services.web.files.f1: "), "{problems:#?}");
-    let doubling = "services.web.files.f3: the file \"f3\", the template needs more than 64 MiB of memory (does a text or \
-                    a list in it grow far beyond what was meant?)";
+    let doubling = "services.web.files.f3: the file \"f3\", the template needs more than 64 MiB of memory (check for a string or \
+                    list that grows without bound)";
     assert_eq!(problems[3..], [doubling], "what is after it is not tried");
 }
 

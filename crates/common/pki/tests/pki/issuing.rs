@@ -216,5 +216,5 @@ fn a_chain_is_two_certificates() {
     let read: Chain = serde_json::from_str(&serde_json::to_string(&chain).unwrap()).unwrap();
     assert_eq!(read, chain);
     let error = Chain::from_pem(&cluster.bundle.to_pem()).unwrap_err();
-    assert!(error.to_string().contains("and has 1"), "{error}");
+    assert!(error.to_string().contains("found 1"), "{error}");
 }
