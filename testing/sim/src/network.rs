@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::rng::Rng;
 
-/// A place on the network. The servers come first, then the agents, then the clients.
+/// A host on the simulated network. The servers come first, then the agents, then the clients.
 pub(crate) type Site = usize;
 
 /// The network between all sites.

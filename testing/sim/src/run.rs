@@ -34,7 +34,7 @@ pub struct Setup {
     pub honest_disks: bool,
     /// True if a server confirms its leadership before it serves a read.
     pub confirmed_reads: bool,
-    /// True if servers wait until the leases of singletons that they have promised to a node are over.
+    /// True if servers wait for the singleton leases that they have granted to expire.
     pub kept_promises: bool,
     /// True if agents report the real progress of their node's system. Otherwise they report success as soon as they
     /// begin.

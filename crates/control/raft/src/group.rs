@@ -98,7 +98,7 @@ pub struct Group {
     pub(super) stepping_down: watch::Receiver<bool>,
     /// True once the other servers have said that this one is no longer a member.
     left: watch::Sender<bool>,
-    /// The most by which the times in this server's commands are wrong.
+    /// The error bound of the timestamps in this server's commands.
     clock_error: watch::Sender<Option<Nanos>>,
     tasks: Mutex<JoinSet<()>>,
 }
@@ -270,7 +270,7 @@ impl Group {
         self.proposer.try_propose(&self.with_clock_error(proposal)).await
     }
 
-    /// Sets the most by which the times in this server's commands are wrong from now on; `None` if nothing limits that.
+    /// Sets the error bound of the timestamps in this server's commands; `None` if it is unbounded.
     pub fn set_clock_error(&self, error: Option<Nanos>) {
         self.clock_error.send_replace(error);
     }

@@ -159,7 +159,7 @@ impl SnapshotFile {
         Ok(())
     }
 
-    /// Does the same, but waits while the disk is full.
+    /// Writes the snapshot, waiting while the disk is full.
     pub(super) async fn write_when_space(&self, position: &Position, bytes: &Bytes) -> io::Result<()> {
         /// The interval between attempts.
         const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -5,7 +5,7 @@ use icefield_spec::{Host, Name};
 
 use crate::State;
 
-/// The reason why a node cannot be reached as it says.
+/// The reason why a node's advertised address is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AddressRejection {
     /// A URL is without TLS.

@@ -20,7 +20,7 @@ pub(crate) struct ChangedServices {
 }
 
 impl ChangedServices {
-    /// The most services that are kept. Nodes can make up names.
+    /// The maximum number of tracked services. It is bounded because nodes can report arbitrary names.
     const MAX_TRACKED: usize = 20_000;
 
     pub(super) fn note(&mut self, node: &Name, before: Option<&NodeObservation>, after: &NodeObservation) {

@@ -19,11 +19,11 @@ pub(crate) struct NodeObservation {
     pub(crate) last_seen_at: Timestamp,
     /// The time of the agent's last full report.
     pub(crate) reported_at: Timestamp,
-    /// This server's total deafness until `at`; see [`super::Observations`].
+    /// This server's total stall time until `at`; see [`super::Observations`].
     pub(super) stalled_for: Millis,
     /// The longest recent gap between its signs of life.
     pub(super) recent_gap: RecentGap,
-    /// The time until which it was promised that it may run its singletons.
+    /// The expiry of its singleton lease.
     pub(super) promised: Timestamp,
     /// The time when its agent was started.
     pub(super) started: Timestamp,
@@ -77,8 +77,8 @@ pub(crate) struct NodeObservation {
 }
 
 impl NodeObservation {
-    /// Creates the knowledge from a `heartbeat` that arrived at `at`, when this server's total deafness was `stalled_for`.
-    /// `before` is the knowledge so far.
+    /// Creates an observation from a `heartbeat` that arrived at `at`, when this server's total stall time was `stalled_for`. `before` is
+    /// the previous observation.
     pub(super) fn new(heartbeat: Heartbeat, at: Timestamp, stalled_for: Millis, before: Option<&Self>) -> Self {
         let predecessors = Predecessors::of(&heartbeat, before);
         let replicas = heartbeat.replicas.into_iter().map(|report| (report.replica.clone(), report)).collect();

@@ -33,7 +33,7 @@ use crate::{Command, State};
 #[derive(Debug, Clone)]
 pub struct Observations {
     since: Timestamp,
-    /// The time when this server last listened, its total deafness until then, and how late it was lately.
+    /// The last tick of this server's loop, its total stall time until then, and its recent scheduling delay.
     listened: Timestamp,
     pub(super) stalled_for: Millis,
     lateness: RecentGap,
@@ -120,14 +120,14 @@ impl Observations {
         self.since
     }
 
-    /// Returns the time when this server last listened.
+    /// Returns the time of the last tick of this server's loop.
     pub(crate) fn listened(&self) -> Timestamp {
         self.listened
     }
 
     /// Stores an agent's heartbeat, and notes the events that follow from it.
     pub fn heartbeat(&mut self, node: &Name, heartbeat: Heartbeat, now: Timestamp) {
-        /// The most changes of replicas that are examined. The node's budget would not allow events for more.
+        /// The maximum number of replica changes to examine. The node's rate limit would not allow events for more.
         const NOTES: usize = 200;
         self.catch_up(node);
         let before = self.nodes.get(node);
@@ -219,24 +219,24 @@ impl Observations {
         !(observed.unrecorded && self.may_record(node, now))
     }
 
-    /// Notes the promise that a node may run its singletons until `until`.
+    /// Records that a node was granted a singleton lease until `until`.
     pub(crate) fn promise(&mut self, node: &str, until: Timestamp) {
         if let Some(observed) = self.nodes.get_mut(node) {
             observed.promised = observed.promised.max(until);
         }
     }
 
-    /// Returns the time until which this server has promised a node that it may run its singletons; [`Timestamp::EPOCH`] if it has not.
+    /// Returns the expiry of the singleton lease that this server granted to a node; [`Timestamp::EPOCH`] if there is none.
     pub(crate) fn promised(&self, node: &str) -> Timestamp {
         self.nodes.get(node).map_or(Timestamp::EPOCH, |observed| observed.promised)
     }
 
-    /// Returns the last judgement of the nodes' health.
+    /// Returns the latest assessment of node health.
     pub(crate) fn health(&self) -> &Health {
         &self.health
     }
 
-    /// Stores a new judgement of the nodes' health.
+    /// Stores a new assessment of node health.
     pub(crate) fn set_health(&mut self, health: Health, now: Timestamp) {
         if self.health != health {
             self.health = health;

@@ -6,13 +6,13 @@ use super::node_observation::NodeObservation;
 
 /// The agents that have reported for a node before its current one.
 ///
-/// A copied machine, or a copied directory of an agent, comes back under the same name. Then two agents report for one node, and both
-/// would run its replicas. Only the one that came last is listened to.
+/// A cloned machine, or a copied agent data directory, registers under the same name. Then two agents report for one node, and both would
+/// run its replicas. Only the newest one is accepted.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub(super) struct Predecessors {
     /// Their start times, newest last.
     started: Vec<Timestamp>,
-    /// The time until which singletons were promised to one on another machine, or with another directory.
+    /// The expiry of the singleton lease granted to an agent on another machine, or with another data directory.
     promised: Option<Timestamp>,
     /// True once an event says that one of them still runs.
     reported: bool,
@@ -57,8 +57,7 @@ fn differ<T: PartialEq>(one: Option<T>, other: Option<T>) -> bool {
 }
 
 impl Observations {
-    /// Returns true if another agent has taken the place of the one that was `started` then; see `Predecessors`. Notes an event
-    /// when this is found for the first time.
+    /// Returns true if the agent that was `started` then has been superseded; see `Predecessors`. Emits an event the first time.
     pub fn is_replaced(&mut self, node: &Name, started: Timestamp, now: Timestamp) -> bool {
         let silence = self.silence(node.as_str(), now);
         let Some(observed) = self.nodes.get_mut(node) else { return false };

@@ -10,11 +10,11 @@ use crate::State;
 const STEPS: f64 = 30.0;
 /// The bytes per second from which a flow is recorded. That much is worth one point.
 const MIN_RATE: f64 = (1 << 20) as f64;
-/// The most that counts for each replica of the smaller service. It is half of what outweighs a wish to spread.
+/// The cap on the rate per replica of the smaller service. It is half of what outweighs a spread preference.
 const MAX_RATE: f64 = 64.0 * MIN_RATE;
 /// The factor by which a rate must differ from the recorded one to be recorded again.
 const CHANGE: f64 = 1.5;
-/// The most flows that are recorded, and the most changes of one step.
+/// The maximum number of recorded flows, and of changes per step.
 const FLOWS: usize = 20_000;
 const CHANGES: usize = 1_000;
 
@@ -70,7 +70,7 @@ impl TrafficAverages {
     }
 }
 
-/// Returns the most bytes per second that count between two services; `None` if their traffic does not count.
+/// Returns the cap on the traffic between two services, in bytes per second; `None` if their traffic does not count.
 ///
 /// A node may lie, and traffic pulls the called service towards its caller. So it counts only where the caller's author could have declared
 /// it: within one namespace, and for a service that the caller uses. Daemons are on every node anyway.

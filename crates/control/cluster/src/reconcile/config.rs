@@ -10,7 +10,7 @@ use crate::State;
 pub struct Config {
     /// The time from one heartbeat of an agent to the next, unless the fleet is too large for that.
     pub heartbeat: Millis,
-    /// The most heartbeats per second that the servers are to get. In a larger fleet, agents send them less often.
+    /// The maximum total heartbeat rate, per second. In a larger fleet, agents use a longer interval.
     pub heartbeats_per_second: u32,
     /// The minimum lease of a node. A node is lost after a whole lease without a heartbeat.
     pub lease: Millis,
@@ -65,8 +65,8 @@ impl Config {
         (lease * 3).max(self.longest_lease)
     }
 
-    /// Returns the longest lease that an earlier leader may have promised. A new leader waits that long before it
-    /// starts a singleton elsewhere.
+    /// Returns the longest lease that an earlier leader may have granted. A new leader waits that long before it starts a singleton
+    /// elsewhere.
     pub(crate) fn inherited_lease(&self, state: &State, now: Timestamp) -> Millis {
         let former = state.former_lease.filter(|former| now < former.until);
         former.map_or(self.longest_lease, |former| self.longest_lease_for(former.lease))

@@ -31,7 +31,7 @@ impl DesiredReplicas {
         Self::of(state, |_| true)
     }
 
-    /// Does the same for the services that `is_asked` accepts. Each daemon among them takes time in proportion to the fleet.
+    /// Computes the desired replicas of the services that `is_asked` accepts. Each daemon takes time proportional to the fleet.
     pub(crate) fn of(state: &State, is_asked: impl Fn(&ServiceName) -> bool) -> Self {
         let mut wanted = Self::default();
         let Some(spec) = state.spec.as_deref() else { return wanted };

@@ -47,10 +47,9 @@ fn may_run_elsewhere(seen: &Observations, config: &Config, node: &Name, now: Tim
     seen.promised_elsewhere(node.as_str()).is_some_and(|until| now < config.guaranteed_expiry(until, config.longest_lease))
 }
 
-/// Promises `node`, which has just sent a heartbeat, that it may run its singletons for the returned time. Returns
-/// `None` if nothing can be promised, because the node does not have its newest generation yet: it may be about to
-/// start a singleton that another node has by now. The same holds while an earlier agent of the node may run them on another
-/// machine or from another directory.
+/// Grants a singleton lease to `node`, which has just sent a heartbeat, and returns its duration. Returns `None` if the node lacks its
+/// newest generation: it may be about to start a singleton that has since moved. The same holds while an earlier agent of the node may run
+/// singletons on another machine or from another data directory.
 ///
 /// `state` must come from a linearizable read after the heartbeat. Otherwise another server may be the leader, and start its fencing wait
 /// earlier.

@@ -19,7 +19,7 @@ pub(super) type SizeMoves = PendingMoves<(StateVersion, BTreeSet<Name>, BTreeSet
 
 /// Returns the command that doubles the memory of services with a replica that was killed for want of it.
 ///
-/// A node is believed only about its own replicas, and only about the limit that they have now.
+/// A node's report is trusted only for the replicas placed on it, and only for their current limit.
 pub(super) fn after_oom_kills(state: &State, seen: &Observations, now: Timestamp) -> Option<Command> {
     let change = |node: &Name, (replica, limit): &(ReplicaId, Bytes)| {
         let record = state.services.get(&replica.service)?;

@@ -9,8 +9,7 @@ use crate::observe::{NodeObservation, Observations};
 
 /// The number of nodes that fetch a closure from the same node, as children in a heap.
 const CHILDREN: usize = 4;
-/// The most further nodes with the closure that a node is given in case its ancestors fail: this many of its own zone,
-/// and this many of all zones.
+/// The maximum number of fallback peers in case a node's ancestors fail: this many from its own zone, and this many from all zones.
 const OTHERS: usize = 4;
 /// The most peers that a node is given.
 const MAX_PEERS: usize = 12;

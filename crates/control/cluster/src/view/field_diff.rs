@@ -14,7 +14,7 @@ const FIELDS: usize = 100;
 const WIDTH: usize = 60;
 /// The most characters that are shown before the first difference of a long value.
 const LEAD: usize = 20;
-/// The most changed lines that are shown of a text.
+/// The maximum number of changed lines shown for a string.
 const LINES: usize = 12;
 /// Levels of the JSON that are left out of a field's path, because they mean nothing to users.
 const OMITTED_KEYS: [&str; 10] =

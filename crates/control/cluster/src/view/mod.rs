@@ -1,4 +1,4 @@
-//! The state and the observations in the API's words, for users and agents.
+//! Builds API responses for users and agents from the state and the observations.
 
 mod base;
 mod closure_distribution;

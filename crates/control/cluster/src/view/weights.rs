@@ -8,7 +8,7 @@ use crate::State;
 
 /// The weight of a replica with an even share.
 const EVEN: f64 = 10_000.0;
-/// The most that a replica gets, as a multiple of an even share.
+/// The maximum weight of a replica, as a multiple of an even share.
 const HEADROOM: f64 = 2.0;
 
 /// Gives the endpoints of `service` their weights, if a rollout wants its canaries to have a certain share, or if nodes are avoided.

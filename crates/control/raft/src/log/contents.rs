@@ -24,7 +24,7 @@ pub(super) struct Contents {
     entries: VecDeque<Place>,
 }
 
-/// The place of an entry in the log's files.
+/// The location of an entry in the log's files.
 #[derive(Debug, Clone, Copy)]
 struct Place {
     file: u64,
@@ -32,7 +32,7 @@ struct Place {
     length: u32,
 }
 
-/// The place of an entry, with the open file to read it from.
+/// The location of an entry, with the open file to read it from.
 #[derive(Debug)]
 pub(super) struct EntryLocation {
     pub(super) file: Arc<dyn DiskFile>,

@@ -25,7 +25,7 @@ impl Observations {
     /// The shortest gap between heartbeats that may be expected.
     const MIN_EXPECTED_GAP: Millis = Millis::new(500);
 
-    /// Notes that this server listens. It must be called regularly: a call that comes late adds to the server's deafness.
+    /// Records a tick of this server's loop. It must be called regularly: a late call counts as a stall.
     pub fn listen(&mut self, now: Timestamp) {
         /// The longest normal time between two calls.
         const MAX_TICK_INTERVAL: Millis = Millis::new(250);
@@ -51,7 +51,7 @@ impl Observations {
         }
     }
 
-    /// Returns true if a node's last heartbeat is so old that a newer one should have arrived, had this server been there to listen.
+    /// Returns true if a node's last heartbeat is so old that a newer one should have arrived, had this server not stalled.
     pub(crate) fn is_outdated(&self, node: &str, now: Timestamp) -> bool {
         let within = self.usual.max(self.pace).max(Self::MIN_EXPECTED_GAP) * 2;
         self.nodes.get(node).is_none_or(|observed| now - self.confirmed_at(observed) > within)
@@ -77,7 +77,7 @@ impl Observations {
         self.usual
     }
 
-    /// Returns by how much this server was late to listen recently.
+    /// Returns this server's recent scheduling delay.
     pub(crate) fn lateness(&self, now: Timestamp) -> Millis {
         self.lateness.longest(now)
     }

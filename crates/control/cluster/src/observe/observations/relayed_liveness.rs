@@ -10,7 +10,7 @@ use crate::observe::NodeObservation;
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Session {
     at: Timestamp,
-    /// This server's total deafness until then.
+    /// This server's total stall time until then.
     stalled_for: Millis,
     /// Each of its nodes has sent the server a heartbeat since this time.
     confirmed_at: Timestamp,

@@ -153,7 +153,7 @@ pub enum Command {
         /// The action.
         action: RolloutAction,
     },
-    /// Sets a service's number of replicas, whatever its file says.
+    /// Overrides a service's declared replica count.
     Scale {
         /// The time.
         at: Timestamp,

@@ -27,7 +27,7 @@ pub struct Proposal {
     /// The author; `None` if the command comes from the leader itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub author: Option<Author>,
-    /// The most by which the times in the command are wrong. The group fills it in, if the leader's clock has a bound.
+    /// The error bound of the command's timestamps. The Raft group fills it in, if the leader's clock has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock_error: Option<Nanos>,
 }

@@ -46,7 +46,7 @@ pub struct EventRecord {
     pub number: u64,
     /// The time of the event.
     pub at: Timestamp,
-    /// The most by which that time is wrong.
+    /// The error bound of that time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<Nanos>,
     /// The event itself.
@@ -129,7 +129,7 @@ pub enum EventDetails {
         kind: EventKind,
         /// The object that the event is about.
         subject: String,
-        /// A sentence that says what happened.
+        /// The event's message.
         message: String,
     },
 }
@@ -145,7 +145,7 @@ impl EventRecord {
         self.details.subject()
     }
 
-    /// Returns a sentence that says what happened.
+    /// Returns the event's message.
     pub fn message(&self) -> String {
         self.details.message()
     }

@@ -5,7 +5,7 @@ use super::{EventDetails};
 use crate::state::{Effect, State};
 
 impl State {
-    /// Logs events that come in words.
+    /// Logs free-text events.
     pub(in crate::state) fn note(&mut self, at: Timestamp, notes: Vec<(EventKind, String, String)>) -> Effect {
         if notes.is_empty() {
             return Effect::Nothing;

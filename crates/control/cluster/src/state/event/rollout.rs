@@ -131,7 +131,7 @@ impl RolloutEvent {
     }
 }
 
-/// Names a version. The name of a system says by itself what it is.
+/// Formats a version. A system's name needs no prefix.
 fn named(version: &RolloutTarget) -> String {
     match version {
         RolloutTarget::Revision(revision) => format!("revision {}", revision.short()),

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 use crate::state::event::{EventDetails, NodeEvent};
 use crate::state::{Effect, Rejection, State, NotFound};
 
-/// A longer lease that was declared until recently. A leader may have promised it to nodes that run singletons.
+/// A longer lease that was declared until recently. A leader may have granted it to nodes that run singletons.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FormerLease {
     /// The lease.

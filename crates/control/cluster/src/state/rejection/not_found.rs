@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::SecretId;
 
-/// Something that a command names and the cluster does not have.
+/// An object that a command references but that does not exist.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum NotFound {

@@ -20,14 +20,14 @@ pub enum PlaceRejection {
         /// Its node.
         node: Name,
     },
-    /// A replica is on another node than the change says, or on none.
+    /// A replica is not on the node that the change expects.
     #[error("{replica} is on {}, not on {expected}", .node.as_ref().map_or("no node", Name::as_str))]
     Elsewhere {
         /// The replica.
         replica: ReplicaId,
         /// Its node.
         node: Option<Name>,
-        /// The node that the change says.
+        /// The expected node.
         expected: Name,
     },
     /// The target node does not exist.

@@ -93,7 +93,7 @@ pub enum RolloutRejection {
         /// The service or base.
         subject: RolloutSubject,
     },
-    /// The rollout waits for no confirmation.
+    /// The rollout is not awaiting promotion.
     #[error("the rollout of {subject} is not awaiting promotion")]
     NotHeld {
         /// The service or base.

@@ -106,7 +106,7 @@ impl State {
         self.replace_spec(version, Arc::new(spec), events)
     }
 
-    /// Does the same without an entry in the history. Returns `events` with more.
+    /// Replaces the spec without a history entry. Returns `events` with the new ones appended.
     pub(in crate::state) fn replace_spec(
         &mut self,
         version: StateVersion,

@@ -76,7 +76,7 @@ pub fn ago(now: Timestamp, at: Timestamp) -> String {
     format!("{} ago", span(now - at))
 }
 
-/// Words a duration in its largest fitting unit.
+/// Formats a duration in its largest fitting unit.
 pub(in crate::state) fn span(duration: Millis) -> String {
     let seconds = duration.get() / 1_000;
     match seconds {

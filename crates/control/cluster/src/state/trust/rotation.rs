@@ -6,7 +6,7 @@ use icefield_spec::Timestamp;
 use super::Trust;
 use crate::state::TrustRejection;
 
-/// A rotation has two phases, so that nobody ever meets a certificate that it does not trust:
+/// A CA rotation has two phases, so that no peer is ever presented with an untrusted certificate:
 ///
 /// 1. *Spreading*: the new CA is in the bundle, and the old one still issues certificates. This phase lasts until every machine
 ///    has reported that it has the bundle, and at least for the time that the operator has chosen, so that users' clients get it too.

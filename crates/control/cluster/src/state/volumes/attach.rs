@@ -11,7 +11,7 @@ use super::{Usage, VolumeRecord, VolumeTable};
 use crate::State;
 use crate::state::event::{EventBatch, EventDetails, VolumeEvent};
 
-/// Volumes that pass to another service, because that declares the name of one of them.
+/// Volumes that another service adopts, because it declares the name of one of them.
 pub(super) struct Takeover {
     pub(super) from: VolumeOwner,
     pub(super) to: VolumeOwner,
