@@ -21,7 +21,7 @@ use crate::run::Setup;
 use crate::server::{Reply, Server};
 use crate::system::SystemView;
 
-/// A simulated agent with its machine. It carries out its node's generations, reports the state of its replicas, and
+/// A simulated agent with its machine. It executes its node's generations, reports the state of its replicas, and
 /// stops its singletons if it cannot renew its lease.
 #[derive(Debug)]
 pub(crate) struct Agent {
@@ -181,7 +181,7 @@ impl Agent {
     /// another node already has.
     async fn handle_reply(&self, hub: &Arc<Hub>, server: &str, sent: Instant, reply: Reply) {
         if self.machine().agent == AgentState::Ended {
-            // The agent has ended, but the supervisors of its singletons still use the lease of its last heartbeat.
+            // The agent has exited, but the supervisors of its singletons still use the lease of its last heartbeat.
             let mut machine = self.machine();
             if let Some(fence) = reply.fence
                 && machine.is_up()
@@ -246,7 +246,7 @@ impl Agent {
         }
     }
 
-    /// Lets the agent end after its next heartbeat, or starts another agent that takes over.
+    /// Lets the agent exit after its next heartbeat, or starts another agent that takes over.
     pub(crate) fn set_ending(&self, ending: bool) {
         let mut machine = self.machine();
         machine.agent = if ending { AgentState::Ending } else { AgentState::Running };
@@ -256,7 +256,7 @@ impl Agent {
         }
     }
 
-    /// Makes the present step of the system's activation fail.
+    /// Makes the current step of the system's activation fail.
     pub(crate) fn break_down(&self, now: u64) {
         self.machine().system.break_down(now);
     }

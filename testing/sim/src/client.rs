@@ -199,7 +199,7 @@ impl Client {
         variant.0.spec(self.nodes)
     }
 
-    /// Applies a spec. Returns true if it is certainly in force.
+    /// Applies a spec. Returns true if it is certainly applied.
     async fn apply(&mut self, spec: Spec) -> bool {
         let revision = spec.revision();
         let floor = self.history.propose(&spec);
@@ -344,7 +344,7 @@ impl Client {
         WriteResult::Refused
     }
 
-    /// Chooses the server for the next request: the leader that the refusal names, or a random running one.
+    /// Chooses the server for the next request: the leader that the rejection names, or a random running one.
     fn turn(&mut self, refusal: Option<&Rejection>) {
         if let Some(leader) = refusal.and_then(|refusal| refusal.leader.clone()) {
             self.current = leader;

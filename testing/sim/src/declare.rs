@@ -103,7 +103,7 @@ impl SpecVariant {
         services[0].1.rules.spread = vec![Spread { max: Some(1), ..Spread::over("node") }];
         services[0].1.unit.ports.insert(name("http"), Port::Dynamic);
         services[1].1.rules.require.insert("disk".into(), Condition::one_of(["ssd"]));
-        // These two must never get an extra replica, although the language would ask for one.
+        // These two must never get an extra replica, although the language would request one.
         services[2].1.update.prefer_surge = true;
         services[3].1.update.prefer_surge = true;
         services[2].1.unit.singleton = true;
@@ -133,7 +133,7 @@ impl SpecVariant {
 impl SpecVariant {
     fn bases(&self) -> [Base; 2] {
         let hold = Wait::Hold(Millis::new(300));
-        // Rollouts of services restart replicas meanwhile, and a node can prove itself only between those restarts.
+        // Rollouts of services restart replicas meanwhile, and a node can become ready only between those restarts.
         let update = Update { healthy_for: Millis::new(400), deadline: Millis::new(6_000), ..Base::default().update() };
         let tried = Strategy::Canary { share: Share::Count(1), wait: hold };
         let switched = Update { kind: tried, max_unavailable: 2, ..update.clone() };

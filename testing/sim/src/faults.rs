@@ -31,7 +31,7 @@ pub(crate) enum Fault {
     Upgrade(usize),
     /// A replica's process crashes.
     ProcessCrash(usize),
-    /// The present step of a system's activation on a machine fails.
+    /// The current step of a system's activation on a machine fails.
     Breakdown(usize),
     /// Messages are lost, delayed and duplicated.
     Storm(NetworkConditions),

@@ -38,7 +38,7 @@ impl History {
         hub.check(acknowledged::NAME, inner.acknowledged.spec(floor, version, spec));
     }
 
-    /// Records that the spec with this skeleton was refused, so that it must never be in force.
+    /// Records that the spec with this skeleton was rejected, so that it must never be applied.
     pub(crate) fn refused(&self, skeleton: Revision) {
         self.lock().acknowledged.refused(skeleton);
     }
@@ -57,7 +57,7 @@ impl History {
         hub.check(acknowledged::NAME, inner.acknowledged.change(floor, version, at, subject));
     }
 
-    /// Records that a client has read this state as the present one.
+    /// Records that a client has read this state as the current one.
     pub(crate) fn read(&self, hub: &Hub, floor: StateVersion, state: &State) {
         hub.check(reads::NAME, self.lock().reads.check(floor, state));
     }

@@ -34,7 +34,7 @@ pub(crate) struct Hub {
 pub(crate) enum NoResponse {
     /// There is no server at this URL.
     Refused,
-    /// No response came, so the request may have been carried out or not.
+    /// No response came, so the request may have been executed or not.
     Lost,
 }
 

@@ -92,7 +92,7 @@ impl Machine {
         }
     }
 
-    /// Advances the machine's system to the present time.
+    /// Advances the machine's system to the current time.
     pub(crate) fn pass_system(&mut self, now: u64) {
         let healthy = self.processes.iter().filter(|(_, process)| process.is_healthy());
         let healthy: BTreeSet<ReplicaId> = healthy.map(|(replica, _)| replica.clone()).collect();
@@ -140,10 +140,10 @@ impl Machine {
 }
 
 impl Contact {
-    /// The longest time between two answers that still counts as uninterrupted, in milliseconds.
+    /// The longest time between two responses that still counts as uninterrupted, in milliseconds.
     const GAP: u64 = 700;
 
-    /// Records that `server` has answered at `now`.
+    /// Records that `server` has responded at `now`.
     pub(crate) fn extend(&mut self, server: usize, now: u64) {
         if self.server != server || now.saturating_sub(self.until) > Self::GAP {
             self.since = now;

@@ -26,7 +26,7 @@ use crate::world::World;
 /// Checks the invariants against all servers and agents, again and again.
 #[derive(Debug, Default)]
 pub(crate) struct Observer {
-    /// The version of each server at the last look, by the number of the server's start.
+    /// The version of each server at the last check, by the number of the server's start.
     versions: BTreeMap<u64, StateVersion>,
     agreement: Agreement,
     generations: Generations,

@@ -114,7 +114,7 @@ impl RestoreRun {
         Err("the database does not run again".into())
     }
 
-    /// Causes a random fault, and returns its name if it was not refused.
+    /// Causes a random fault, and returns its name if it was not rejected.
     fn fault(&mut self) -> Option<&'static str> {
         let at = self.time();
         let node = node_name(self.rng.below(NODES));

@@ -68,7 +68,7 @@ pub(crate) struct Reply {
     pub(crate) server: usize,
 }
 
-/// The reason why a server did not carry out a request.
+/// The reason why a server did not execute a request.
 #[derive(Debug, Clone)]
 pub(crate) struct Rejection {
     pub(crate) error: ProposeError,
@@ -179,7 +179,7 @@ impl Server {
         Ok(admitted.map(|number| (number, self.group.group_name().to_owned())))
     }
 
-    /// Returns the result of a membership change, or a refusal if another server leads.
+    /// Returns the result of a membership change, or a rejection if another server is the leader.
     pub(crate) fn change<T>(
         &self,
         changed: Result<T, MembershipError>,
@@ -220,7 +220,7 @@ impl Server {
         Ok(given.map(|(number, (_, version))| (number, version.sealed.value.clone())).collect())
     }
 
-    /// Returns the present state, by a linearizable read.
+    /// Returns the current state, by a linearizable read.
     pub(crate) async fn read(&self) -> Result<Arc<State>, Rejection> {
         self.state(self.setup.confirmed_reads).await
     }

@@ -18,7 +18,7 @@ const CONTACT: u64 = 1_000;
 /// The number of power losses after which a switch that is not confirmed yet is undone.
 const TRIES: u32 = 3;
 
-/// The NixOS system of a machine, which is changed to the wanted one or back. Its state survives on the machine's disk.
+/// The NixOS system of a machine, which is changed to the desired one or back. Its state survives on the machine's disk.
 ///
 /// The system's name decides the result: one that ends with "stuck" is never fetched completely, one with "gone" does
 /// not exist, and one with "bad" never becomes healthy.
@@ -44,7 +44,7 @@ pub(crate) struct System {
 /// The state of a machine's system, as tests of the invariants see it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SystemView {
-    /// True if the machine has begun to switch, and has neither confirmed the new system nor gone back yet.
+    /// True if the machine has begun to switch, and has neither confirmed the new system nor rolled back yet.
     pub(crate) is_changing: bool,
     /// True if the last request is finished, with success or without.
     pub(crate) is_settled: bool,
@@ -83,8 +83,8 @@ impl System {
         }
     }
 
-    /// Advances the system to the time `now`. `healthy` has the healthy replicas, and `heard` is the time of the last
-    /// answer from a server.
+    /// Advances the system to the time `now`. `healthy` has the healthy replicas, and `heard` is the time of the last response from a
+    /// server.
     pub(crate) fn pass(
         &mut self,
         newest: Option<&Generation>,
@@ -172,7 +172,7 @@ impl System {
         self.deadline = now + self.wanted.as_ref().map_or(0, |wanted| wanted.confirm.get());
     }
 
-    /// Makes the present step fail.
+    /// Makes the current step fail.
     pub(crate) fn break_down(&mut self, now: u64) {
         match self.state {
             SystemState::Fetching | SystemState::NeedsReboot => self.end(SystemState::Failed, "it broke", now),

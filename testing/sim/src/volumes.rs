@@ -17,7 +17,7 @@ const COPY: u64 = 600;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Disk {
     volumes: BTreeMap<VolumeId, (VolumeMetadata, u64)>,
-    /// The copies that are under way: the content, and the time when they began. They do not survive a power cut.
+    /// The copies in progress: the content, and the time when they began. They do not survive a power cut.
     copying: BTreeMap<(VolumeId, Epoch), (u64, u64)>,
 }
 

@@ -39,7 +39,7 @@ pub(crate) struct World {
 }
 
 impl World {
-    /// The start of every run by the servers' clocks, in milliseconds since 1970.
+    /// The start of every run by the servers' clocks, in Unix milliseconds.
     const EPOCH: u64 = 1_800_000_000_000;
 
     /// The number of servers that may join besides the founders.

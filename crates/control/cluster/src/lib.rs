@@ -11,8 +11,10 @@
 //! - `catalog` lists the endpoints of all services, with the changes since an earlier list.
 //! - `rate_limit` limits the rate of events.
 //!
-//! # Words
+//! # Terminology
 //!
+//! - **basis**: the last state version that changed a decision's inputs. Commands decided before it are rejected (optimistic locking).
+//! - **holder**: the node that may still run a singleton. It must release it, or be fenced, before the singleton starts elsewhere.
 //! - **evacuation**: rescheduling the ordinary replicas of an *unreachable* node before its lease expires. It can be reverted.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type))]

@@ -47,7 +47,7 @@ pub struct Restored {
     pub version: StateVersion,
     /// The number of log entries that were taken over although this server does not know whether they were committed.
     pub unconfirmed: u64,
-    /// True if the certificate authority was left out, so that the server creates a new one when it starts.
+    /// True if the CA was omitted, so that the server creates a new one when it starts.
     pub orphaned_ca: bool,
 }
 
@@ -77,7 +77,7 @@ impl Group {
 
 /// Creates the directory of a new group from a backup. `me` is the group's only server. `group` is the new group's name,
 /// by which the servers of the old group see that it is not theirs. `prepare` changes the state before anything is
-/// written, or refuses it.
+/// written, or rejects it.
 pub fn restore(
     disk: &Arc<dyn Disk>,
     me: Member,

@@ -34,7 +34,7 @@ pub(super) struct Label {
     founders: Vec<String>,
 }
 
-/// Checks, without writing anything, that this program can use the server directory `data`. A directory that is missing, or
+/// Checks, without writing anything, that this binary can use the server directory `data`. A directory that is missing, or
 /// that belongs to no server yet, passes.
 ///
 /// # Errors

@@ -102,7 +102,7 @@ const RESERVE: &str = "reserve";
 const LOCK: &str = "lock";
 
 /// A directory of this machine. Only its owner can read the files, because the state contains the private keys of the
-/// certificate authorities.
+/// CAs.
 #[derive(Debug)]
 pub struct DirectoryDisk {
     path: PathBuf,

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use super::disk::Disk;
 use crate::blocking::blocking;
 
-/// The number of free bytes below which a server refuses writes.
+/// The number of free bytes below which a server rejects writes.
 const MIN_FREE: u64 = 16 << 20;
 
 /// The number of free bytes from which the server accepts writes again.
@@ -36,7 +36,7 @@ pub struct DiskFull {
 
 /// Watches the free space on the disk for as long as the server runs.
 ///
-/// A server whose disk is nearly full refuses changes, so that none fails halfway.
+/// A server whose disk is nearly full rejects changes, so that none fails halfway.
 pub(super) async fn watch(server: String, disk: Arc<dyn Disk>, full: watch::Sender<Option<DiskFull>>) {
     let mut is_reserved = false;
     loop {

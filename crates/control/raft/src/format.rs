@@ -1,4 +1,4 @@
-//! Recognises files in formats that this program does not read.
+//! Recognises files in formats that this binary does not read.
 
 use std::cmp::Ordering;
 

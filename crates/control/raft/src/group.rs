@@ -252,7 +252,7 @@ impl Group {
     }
 
     /// Replicates a command and returns when this server has applied it. Only the leader can do this. A command that needs a
-    /// newer cluster version is refused without entering the log.
+    /// newer cluster version is rejected without entering the log.
     pub async fn propose(&self, command: Command) -> Result<Applied, ProposeError> {
         self.check_space()?;
         if let Err(refusal) = self.state().await.check_required_version(&command) {
@@ -283,7 +283,7 @@ impl Group {
         self.full.borrow().clone().map_or(Ok(()), Err)
     }
 
-    /// Returns the time since a majority last acknowledged this server as their leader, or `None` if it does not lead.
+    /// Returns the time since a quorum last acknowledged this server as their leader, or `None` if it is not the leader.
     pub fn since_quorum_ack(&self) -> Option<Duration> {
         since_quorum_ack(&self.raft)
     }

@@ -27,7 +27,7 @@ const PENALTY_DECAY: f64 = 0.99;
 #[derive(Debug)]
 pub(super) struct LeaderContact {
     silence: Mutex<Silence>,
-    /// True while the leader has been silent for so long that it does not count as known.
+    /// True while the leader has been unreachable for so long that it does not count as known.
     is_silent: watch::Sender<bool>,
     timings: Timings,
 }
@@ -45,7 +45,7 @@ impl LeaderContact {
         Self { silence: Mutex::default(), is_silent: watch::Sender::new(false), timings }
     }
 
-    /// Notes the arrival of a message with this vote, unless a former leader has sent it.
+    /// Records the arrival of a message with this vote, unless a former leader has sent it.
     pub(super) fn note(&self, raft: &Raft, vote: &Vote) {
         if *vote >= raft.metrics().borrow_watched().vote {
             self.lock().observed = Duration::ZERO;
@@ -59,7 +59,7 @@ impl LeaderContact {
         silence.observed >= self.timings.lease + silence.penalty
     }
 
-    /// Returns a receiver that is true while the leader is silent.
+    /// Returns a receiver that is true while the leader is unreachable.
     pub(super) fn silence(&self) -> watch::Receiver<bool> {
         self.is_silent.subscribe()
     }

@@ -6,17 +6,17 @@
 //! Storage:
 //!
 //! - `log` has the log and the vote in files, and the newest entries also in memory.
-//! - `machine` has the state in memory. On the disk, the state consists of a `snapshot` and the log entries after it.
+//! - `state_machine` has the state in memory. On the disk, the state consists of a `snapshot` and the log entries after it.
 //! - `directory` checks that a directory belongs to this server and its group. `backup` fills a directory for a new group.
-//! - `space` refuses changes while the disk is nearly full.
+//! - `disk_space` rejects changes while the disk is nearly full.
 //!
 //! Replication:
 //!
-//! - `propose` combines commands into log entries. `confirm` checks that this server still leads, once for all reads
+//! - `propose` combines commands into log entries. `read_barrier` checks that this server is still the leader, once for all reads
 //!   that wait for it.
 //! - `network` sends the messages of Raft to the other servers, and `rpc` handles theirs. Each message names its group and its
-//!   receiver, and a server refuses messages for another server or another group.
-//! - `leader` tells who leads. `leader_contact` keeps a server that was stalled itself from starting an election, and `step_down`
+//!   receiver, and a server rejects messages for another server or another group.
+//! - `leader` tracks the leader. `leader_contact` keeps a server that was stalled itself from starting an election, and `step_down`
 //!   makes a leader with a gray failure give way.
 //! - `membership` adds and removes servers, and `voters` gives a new server its vote once it has caught up. The number
 //!   of a server is never given to another one.

@@ -32,7 +32,7 @@ pub struct MemberInfo {
 /// The reason why the group's members were not changed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
-    /// This server does not lead.
+    /// This server is not the leader.
     #[error("not the leader")]
     NotLeader,
     /// Another membership change is still in progress.

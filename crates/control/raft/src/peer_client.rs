@@ -22,7 +22,7 @@ impl PeerClient {
         Self { transport, group, to }
     }
 
-    /// Sends a message, whose body may be in parts, and returns the parsed answer, which must arrive within `timeout`.
+    /// Sends a message, whose body may be in parts, and returns the parsed response, which must arrive within `timeout`.
     pub(super) async fn send<T: DeserializeOwned>(
         &self,
         rpc: Rpc,

@@ -18,7 +18,7 @@ use super::types::{Batch, Raft};
 /// The reason why a command was not applied, or is not known to have been.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// This server does not lead. The command was not applied.
+    /// This server is not the leader. The command was not applied.
     #[error("not the leader")]
     NotLeader,
     /// The leader changed, or quorum was lost. The command may or may not have been applied.

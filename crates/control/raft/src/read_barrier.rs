@@ -9,7 +9,7 @@ use crate::state_machine::{Shared};
 use super::propose::{ProposeError};
 use super::types::{Raft};
 
-/// Confirms that this server still leads and has applied everything that was committed before the call. All callers
+/// Confirms that this server is still the leader and has applied everything that was committed before the call. All callers
 /// that arrive during one confirmation share the next one.
 #[derive(Debug, Clone)]
 pub(super) struct ReadBarrier {
@@ -17,7 +17,7 @@ pub(super) struct ReadBarrier {
 }
 
 impl ReadBarrier {
-    /// The timeout for a majority to confirm the leader.
+    /// The timeout for a quorum to confirm the leader.
     const TIMEOUT: Duration = Duration::from_secs(2);
 
     /// Creates a confirmer, and the future that does its work and must be polled.

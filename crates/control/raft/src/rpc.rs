@@ -13,7 +13,7 @@ pub enum Rpc {
     Append,
     /// Asks if the receiver would vote for the sender, before the sender raises its term.
     PreVote,
-    /// Asks for the receiver's vote in an election.
+    /// Requests the receiver's vote in an election.
     Vote,
     /// Names the successor of a leader that was removed from the group.
     TransferLeader,
@@ -49,7 +49,7 @@ pub const GROUP_HEADER: &str = "icefield-group";
 /// The header with the name of the server that the message is for.
 pub const TO_HEADER: &str = "icefield-to";
 
-/// The reason why a server refuses another server's message.
+/// The reason why a server rejects another server's message.
 #[derive(Debug, thiserror::Error)]
 pub enum RpcError {
     /// The message is for another server or another group.

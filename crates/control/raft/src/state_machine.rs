@@ -112,7 +112,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
         let position = self.position.clone();
         let is_slow = size > Self::LARGE || self.shared.get().await.nodes.len() > Self::MANY_NODES;
         let Outcome { position, version, applied } = if is_slow {
-            // Readers go on with the state as it was. Raft's own messages are among them, so they must not wait.
+            // Readers continue with the state as it was. Raft's own messages are among them, so they must not wait.
             let mut state = self.shared.get().await;
             let applied = blocking(move || (apply(&mut state, position, entries), state)).await;
             let (outcome, state) = applied?;

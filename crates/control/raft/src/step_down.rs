@@ -1,6 +1,6 @@
 //! Makes a leader step down that can still send heartbeats, but cannot do its work. Raft alone would keep it forever.
 //!
-//! The leader stops sending, so its followers elect another one. It does so if its disk is full or stalled, or if a majority
+//! The leader stops sending, so its followers elect another one. It does so if its disk is full or stalled, or if a quorum
 //! cannot connect to it (Jensen, Howard and Mortier, "Examining Raft's behaviour during partial network failures", 2021).
 
 use std::collections::BTreeMap;
@@ -22,7 +22,7 @@ use crate::disk_space::{DiskFull};
 use super::types::{Raft, since_quorum_ack};
 use super::voters::{voters};
 
-/// The time without a completed write, or without probes from a majority, after which a leader steps down.
+/// The time without a completed write, or without probes from a quorum, after which a leader steps down.
 const TIMEOUT: Duration = Duration::from_secs(8);
 /// The time after which a leader that nobody has replaced resumes. An election takes less.
 const COOLDOWN: Duration = Duration::from_secs(3);

@@ -38,7 +38,7 @@ pub(super) fn log_id(term: u64, leader: u64, index: u64) -> LogId {
     LogId::new(alias::LeaderIdOf::<TypeConfig>::new(term, leader).to_committed(), index)
 }
 
-/// Returns the time since a quorum last acknowledged this server as its leader; `None` if it does not lead, or none has yet.
+/// Returns the time since a quorum last acknowledged this server as its leader; `None` if it is not the leader, or none has yet.
 pub(super) fn since_quorum_ack(raft: &Raft) -> Option<Duration> {
     let metrics = raft.metrics();
     let metrics = metrics.borrow_watched();

@@ -49,7 +49,7 @@ pub(super) async fn promote(raft: Raft, shared: Shared, every: Duration) {
 
 /// The next step for the group's members.
 enum NextStep {
-    /// There is nothing to do: all servers have a vote, or another server leads.
+    /// There is nothing to do: all servers have a vote, or another server is the leader.
     Settled,
     /// A learner still has to catch up.
     Wait,

@@ -13,11 +13,11 @@ pub(crate) const NAME: &str = "acknowledged writes are durable";
 /// The results of all writes, as clients were told.
 #[derive(Debug, Default)]
 pub(crate) struct Acknowledged {
-    /// The specs that were put in force, by the version that did so.
+    /// The specs that were applied, by the version that did so.
     specs: BTreeMap<StateVersion, AppliedSpec>,
-    /// The skeletons of refused specs.
+    /// The skeletons of rejected specs.
     refused: BTreeSet<Revision>,
-    /// The skeletons of the specs that were in force, by their revision, because they take long to compute.
+    /// The skeletons of the specs that were applied, by their revision, because they take long to compute.
     skeletons: BTreeMap<Revision, Revision>,
     /// The acknowledged changes of nodes and secrets: the time by the proposer's clock, and the subject.
     changes: Vec<(Timestamp, String)>,
@@ -44,7 +44,7 @@ impl AppliedSpec {
 }
 
 impl Acknowledged {
-    /// Records that a spec has been in force since `version`. `floor` is the newest version that any client knew when
+    /// Records that a spec has been current since `version`. `floor` is the newest version that any client knew when
     /// the spec was proposed.
     pub(crate) fn spec(&mut self, floor: StateVersion, version: StateVersion, spec: Spec) -> Result<(), String> {
         let revision = spec.revision();
@@ -67,7 +67,7 @@ impl Acknowledged {
         in_order(floor, version)
     }
 
-    /// Records that the spec with this skeleton was refused, so that it must never be in force.
+    /// Records that the spec with this skeleton was rejected, so that it must never be applied.
     pub(crate) fn refused(&mut self, skeleton: Revision) {
         self.refused.insert(skeleton);
     }

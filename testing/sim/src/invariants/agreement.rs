@@ -15,7 +15,7 @@ pub(crate) struct Agreement {
 }
 
 impl Agreement {
-    /// The number of states that are kept. A server that is further behind is not compared.
+    /// The number of states to retain. A server that is further behind is not compared.
     const KEPT: usize = 64;
 
     /// Compares the state of `server` with that of other servers at the same version.

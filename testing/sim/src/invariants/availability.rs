@@ -17,20 +17,20 @@ use crate::invariants::convergence::Running;
 
 pub(crate) const NAME: &str = "rollouts respect max_unavailable";
 
-/// The largest age of the leader's information, in milliseconds. A node that is silent for longer is suspect.
+/// The largest age of the leader's information, in milliseconds. A node that is unreachable for longer is suspect.
 const LATELY: u64 = 8_000;
 
 /// The time after which the leader must know that a replica is healthy, in milliseconds. Otherwise the replica's node
 /// would be suspect.
 const KNOWN: u64 = 4_000;
 
-/// The largest gap between two looks, in milliseconds, for which a process counts as healthy without interruption.
+/// The largest gap between two checks, in milliseconds, for which a process counts as healthy without interruption.
 const APART: u64 = 100;
 
 /// The times for which processes were healthy, and the last state that was checked.
 #[derive(Debug, Default)]
 pub(crate) struct Availability {
-    /// The time of the last look, in milliseconds since the start.
+    /// The time of the last check, in milliseconds since the start.
     now: u64,
     well: BTreeMap<(Name, ReplicaId, Revision), HealthySpan>,
     before: Option<Arc<State>>,
@@ -64,7 +64,7 @@ impl Availability {
         self.well.retain(|_, well| now.saturating_sub(well.until) <= LATELY);
     }
 
-    /// Records the term of the present leader.
+    /// Records the term of the current leader.
     pub(crate) fn led(&mut self, term: u64) {
         if term > self.term {
             self.term = term;
@@ -85,7 +85,7 @@ impl Availability {
             let moved = self.serving(&before, name).filter(|(replica, from, _)| moved(state, replica, from));
             let serving = self.serving(state, name).chain(moved).map(|(replica, ..)| replica);
             let serving = serving.collect::<BTreeSet<_>>().len();
-            // The declaration may have changed before or after the rollout's step, so the smaller number counts.
+            // The spec may have changed before or after the rollout's step, so the smaller number counts.
             let declared = before.spec.as_ref().and_then(|spec| spec.services.get(name));
             let min_available = declared.map_or(min_available(service), |declared| min_available(declared).min(min_available(service)));
             if let Some(replica) = taken

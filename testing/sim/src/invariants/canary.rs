@@ -50,7 +50,7 @@ fn share(base: &Base) -> Option<usize> {
     }
 }
 
-/// Returns the number of nodes that were asked to run the system in this rollout.
+/// Returns the number of nodes that were told to run the system in this rollout.
 fn asked(record: &BaseRecord) -> usize {
     let of_it = record.nodes.values().filter(|asked| asked.system == record.target);
     of_it.filter(|asked| asked.asked >= record.rollout.started).count()

@@ -5,7 +5,7 @@ use icefield_spec::Name;
 
 pub(crate) const NAME: &str = "no agent loses the cluster";
 
-/// The longest time between two answers when there are no faults, in milliseconds.
+/// The longest time between two responses when there are no faults, in milliseconds.
 const GAP: u64 = 1_000;
 
 /// Finds an agent that has no contact with a leader. `heard` has the time of each agent's last contact; like `now`, it

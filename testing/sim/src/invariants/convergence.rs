@@ -15,7 +15,7 @@ pub(crate) const NAME: &str = "the cluster converges";
 /// The processes on one node: the replica, its revision, and whether it is healthy.
 pub(crate) type Running = (Name, Vec<(ReplicaId, Revision, bool)>);
 
-/// Returns an error that describes the first difference from the declaration. `versions` has the version of each
+/// Returns an error that describes the first difference from the spec. `versions` has the version of each
 /// server's state; `systems` has for each node the state of its system, and the time since its last contact in
 /// milliseconds.
 pub(crate) fn check(

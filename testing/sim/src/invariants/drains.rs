@@ -9,7 +9,7 @@ use super::availability::Availability;
 
 pub(crate) const NAME: &str = "drains respect max_unavailable";
 
-/// Compares a newer state with the last one that `availability` has checked. The declaration may have changed before or
+/// Compares a newer state with the last one that `availability` has checked. The spec may have changed before or
 /// after the drain's step.
 pub(crate) fn check(availability: &Availability, state: &State) -> Result<(), String> {
     let (Some(before), Some(spec)) = (availability.before(), &state.spec) else { return Ok(()) };

@@ -26,7 +26,7 @@ pub(crate) fn check_running(running: &[(Name, ReplicaId)], state: &State) -> Res
     Ok(())
 }
 
-/// Checks the recorded runs. Nobody starts a run by hand here, so each run must have a revision that was declared after
+/// Checks the recorded runs. Nobody starts a run manually here, so each run must have a revision that was declared after
 /// the run before.
 pub(crate) fn check_past(state: &State) -> Result<(), String> {
     for (name, record) in &state.jobs {

@@ -6,7 +6,7 @@ use icefield_spec::ReplicaIndex;
 
 pub(crate) const NAME: &str = "no mixed revisions without a rollout";
 
-/// Checks that all of a service's own replicas have the same revision, unless a rollout is under way or has stopped.
+/// Checks that all of a service's regular replicas have the same revision, unless a rollout is in progress or has stopped.
 pub(crate) fn check(state: &State) -> Result<(), String> {
     let Some(spec) = &state.spec else { return Ok(()) };
     for (name, record) in &state.services {

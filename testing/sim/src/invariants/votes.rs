@@ -1,4 +1,4 @@
-//! At the end, every server that has joined is a voter and is known by its present URL, and there are no other servers.
+//! At the end, every server that has joined is a voter and is known by its current URL, and there are no other servers.
 
 use std::collections::BTreeMap;
 

@@ -10,7 +10,7 @@ use icefield_spec::Name;
 
 pub(crate) const NAME: &str = "zone by zone";
 
-/// The time for which a node must have had contact with one server, so that the leader surely knows of it, in
+/// The time for which a node must have had contact with one server, so that the leader certainly knows of it, in
 /// milliseconds.
 const KNOWN: u64 = 6_000;
 
@@ -54,7 +54,7 @@ impl Zones {
     }
 }
 
-/// True if a node was asked to run the base's new system, or is held at its present one.
+/// True if a node was told to run the base's new system, or is held at its current one.
 fn has_gone(record: &BaseRecord, node: &Name) -> bool {
     record.nodes.get(node).is_some_and(|asked| asked.held || asked.system == record.target)
 }

@@ -2,7 +2,7 @@
 //!
 //! The leader's real scores judge the errors, and its real loop places and moves the replicas. Errors come over hours and failures over
 //! months, which would be too many heartbeats. So the scores have a clock of their own, which advances by ten minutes whenever the
-//! cluster has come to rest.
+//! cluster has converged.
 
 mod script;
 
@@ -35,7 +35,7 @@ const SERVICES: usize = 20;
 const REPLICAS: u32 = 10;
 /// The seconds of a step by the clock of the scores.
 const STEP: u64 = 600;
-/// The time between two looks at the cluster.
+/// The time between two checks of the cluster.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The longest wait for replicas to leave a node with a high risk.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -82,7 +82,7 @@ pub enum RunError {
     /// The async runtime cannot be created.
     #[error(transparent)]
     Runtime(#[from] std::io::Error),
-    /// The only server does not lead, or has refused a command.
+    /// The only server is not the leader, or has rejected a command.
     #[error("the simulated server rejected a request")]
     Refused,
     /// Replicas stay missing, or the leader stays wrong about a machine.
@@ -117,7 +117,7 @@ struct FailingFleet {
     failures: Vec<u32>,
     /// The leader's view of the nodes at the last convergence; `None` if a machine has failed or returned since.
     nodes: Option<Vec<NodeStatus>>,
-    /// The replicas at the last look, with their machines.
+    /// The replicas at the last check, with their machines.
     running: BTreeSet<(usize, ReplicaId)>,
     impact: Impact,
 }
@@ -196,7 +196,7 @@ impl FailingFleet {
                 state.risks.get(&self.world.agents[*node].node).is_some_and(|risk| risk.level == RiskLevel::High)
             };
             let is_whole = is_complete && self.world.agents.iter().zip(&self.failures).all(is_known);
-            // Replicas may rightly stay at risk, if the others have no room for them.
+            // Replicas may rightly stay at risk, if the others have no capacity for them.
             let is_late = began.elapsed() > WAIT_TIMEOUT;
             if is_whole && (is_late || !self.running.iter().any(is_at_risk)) {
                 let group = view::Group { api: String::new(), leader: None, servers: Vec::new() };
@@ -208,7 +208,7 @@ impl FailingFleet {
         }
     }
 
-    /// Counts the replicas that have started since the last look. Returns true if there are as many as declared, and all are healthy.
+    /// Counts the replicas that have started since the last check. Returns true if there are as many as declared, and all are healthy.
     fn count_moves(&mut self, state: &State) -> bool {
         let mut running = BTreeSet::new();
         let mut are_healthy = true;

@@ -8,7 +8,7 @@ use crate::State;
 
 const MAX_SHUTDOWN: Millis = Millis::new(360_000);
 
-/// Refuses a spec that affects services which a deployer of `namespaces` may not change. `namespaces` is empty for an
+/// Rejects a spec that affects services which a deployer of `namespaces` may not change. `namespaces` is empty for an
 /// author who may change all of them.
 ///
 /// # Errors

@@ -13,7 +13,7 @@ const MAX_REQUEST_SIZE: u64 = 4 << 20;
 /// Validation copies the keys on the path to a problem, once for each problem.
 const MAX_KEY_LEN: usize = 512;
 
-/// Refuses an oversized spec from a deployer of `namespaces`, before any time is spent on validating it.
+/// Rejects an oversized spec from a deployer of `namespaces`, before any time is spent on validating it.
 ///
 /// # Errors
 /// The response to send.

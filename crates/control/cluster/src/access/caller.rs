@@ -73,7 +73,7 @@ impl From<&Chain> for Credentials {
 
 impl Caller {
     /// Identifies the caller by the connection's credentials and by the token in its request, if there is one. `now` is
-    /// in milliseconds since 1970.
+    /// in Unix milliseconds.
     pub fn of(trust: &Trust, presented: &Credentials, token: Option<&str>, now: Timestamp) -> Self {
         match (presented, token) {
             (Credentials::Plain, _) if trust.is_empty() => Self::Local,

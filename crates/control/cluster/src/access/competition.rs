@@ -1,4 +1,4 @@
-//! The effects that a deployer of one namespace can have on the services of others: they compete for room at their own
+//! The effects that a deployer of one namespace can have on the services of others: they compete for capacity at their own
 //! priority, and no more.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -13,24 +13,24 @@ pub struct RejectionThrottle {
     callers: BTreeMap<String, CallerRejections>,
 }
 
-/// The refusals of one caller.
+/// The rejections of one caller.
 #[derive(Debug)]
 struct CallerRejections {
     all: RateLimit,
     operations: BTreeMap<String, RateLimit>,
-    /// The number of refusals that were not logged since the last one that was.
+    /// The number of rejections that were not logged since the last one that was.
     held_back: u64,
 }
 
 impl RejectionThrottle {
-    /// The limit on logged refusals of one caller: at most 1,440 a day, of the ten thousand entries that are kept.
+    /// The limit on logged rejections of one caller: at most 1,440 a day, of the ten thousand entries that are kept.
     const ALL: Rate = Rate { burst: 20, refill: Millis::new(60_000) };
-    /// The limit on logged refusals of one caller for one operation.
+    /// The limit on logged rejections of one caller for one operation.
     const OPERATION: Rate = Rate { burst: 3, refill: Millis::new(600_000) };
     /// With this many callers, those whose allowance is full again are forgotten.
     const MAX_CALLERS: usize = 1_000;
 
-    /// Counts a refusal. Returns `None` if it is not to be logged, otherwise the number of refusals of the same caller
+    /// Counts a rejection. Returns `None` if it is not to be logged, otherwise the number of rejections of the same caller
     /// that were not logged since the last one that was.
     pub fn admit(&mut self, who: &str, operation: &str, now: Timestamp) -> Option<u64> {
         // Only the name of an unrecognised caller has a slash: `anonymous (claims to be node/n1)`.

@@ -6,7 +6,7 @@ use icefield_spec::{Millis, Name, ServiceName, Timestamp};
 
 use crate::State;
 
-/// The time for which new loads can move replicas. After it, a fleet without room is not searched again at every change.
+/// The time for which new loads can move replicas. After it, a fleet without capacity is not searched again at every change.
 const TTL: Millis = Millis::new(120_000);
 
 /// The CPU that replicas are expected to use, and the moves that this leader has lately made for it.

@@ -15,13 +15,13 @@ use super::recent_gap::RecentGap;
 /// The leader's latest knowledge of one node, from its heartbeats.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct NodeObservation {
-    /// The time of the last sign of life.
+    /// The time of the last heartbeat.
     pub(crate) last_seen_at: Timestamp,
     /// The time of the agent's last full report.
     pub(crate) reported_at: Timestamp,
     /// This server's total stall time until `at`; see [`super::Observations`].
     pub(super) stalled_for: Millis,
-    /// The longest recent gap between its signs of life.
+    /// The longest recent gap between its heartbeats.
     pub(super) recent_gap: RecentGap,
     /// The expiry of its singleton lease.
     pub(super) promised: Timestamp,
@@ -124,7 +124,7 @@ impl NodeObservation {
         observed
     }
 
-    /// Notes that the last full report is still true.
+    /// Records that the last full report is still true.
     pub(super) fn renew(&mut self, at: Timestamp, stalled_for: Millis) {
         let gap = self.silence(at, stalled_for);
         self.recent_gap.note(gap, at);
@@ -132,7 +132,7 @@ impl NodeObservation {
         self.stalled_for = stalled_for;
     }
 
-    /// Returns the longest recent gap between its signs of life.
+    /// Returns the longest recent gap between its heartbeats.
     pub(crate) fn gap(&self, now: Timestamp) -> Millis {
         self.recent_gap.longest(now)
     }

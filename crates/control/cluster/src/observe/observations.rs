@@ -202,14 +202,14 @@ impl Observations {
         self.budgets.entry(node.clone()).or_insert_with(|| Budget::new(now)).worse_clocks.take(now);
     }
 
-    /// Notes that a node's facts differ from its record. Its agent is asked for them again once [`Self::may_record`] allows it.
+    /// Records that a node's facts differ from its record. Its agent is asked for them again once [`Self::may_record`] allows it.
     pub(super) fn defer_registration(&mut self, node: &str) {
         if let Some(observed) = self.nodes.get_mut(node) {
             observed.unrecorded = true;
         }
     }
 
-    /// Notes that an agent's last full report is still true. Returns false if that report is not known, or is to be sent again.
+    /// Records that an agent's last full report is still true. Returns false if that report is not known, or is to be sent again.
     pub fn alive(&mut self, node: &Name, alive: &Alive, now: Timestamp) -> bool {
         self.catch_up(node);
         let known =

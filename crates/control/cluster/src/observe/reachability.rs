@@ -91,7 +91,7 @@ impl Observations {
         self.reachability.after(node).take(count + 32).filter(is_fit).take(count).cloned().collect()
     }
 
-    /// Notes that several machines have tried a handshake with `node` after `since`, and none got a response.
+    /// Records that several machines have tried a handshake with `node` after `since`, and none got a response.
     pub fn set_unreachable(&mut self, node: &Name, since: Timestamp, now: Timestamp) {
         self.reachability.unreachable.insert(node.clone(), since);
         self.bump_index(now);

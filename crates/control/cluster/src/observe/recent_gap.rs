@@ -1,6 +1,6 @@
 use icefield_spec::{Millis, Timestamp};
 
-/// The longest recent gap between signs of life. It fades with time.
+/// The longest recent gap between heartbeats. It fades with time.
 ///
 /// It is a maximum rather than a mean, because it bounds the gap that is still normal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -13,7 +13,7 @@ impl RecentGap {
     /// The time after which a gap counts for half.
     const HALF_LIFE: Millis = Millis::new(30_000);
 
-    /// Notes a gap that ended `now`.
+    /// Records a gap that ended `now`.
     pub(super) fn note(&mut self, gap: Millis, now: Timestamp) {
         let faded = self.longest(now);
         *self = Self { gap: gap.max(faded), at: now };

@@ -6,11 +6,11 @@ use icefield_spec::{Millis, Timestamp};
 /// are not dead.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ReconnectRate {
-    /// The beginning of the present count, and the number of nodes that have returned since.
+    /// The beginning of the current count, and the number of nodes that have returned since.
     counted: (Timestamp, usize),
     /// The first and the last time at which the count was reached without a break.
     storm: Option<(Timestamp, Timestamp)>,
-    /// The number of registered nodes at the last look.
+    /// The number of registered nodes at the last check.
     registered: Option<usize>,
 }
 

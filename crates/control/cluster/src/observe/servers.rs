@@ -15,7 +15,7 @@ use crate::state::NodeConditions;
 pub(super) struct ServerObservations {
     servers: BTreeMap<Name, ServerObservation>,
     node_conditions: NodeConditions,
-    /// The budgets for recording troubles of servers; those of nodes are charged to the nodes.
+    /// The budgets for recording conditions of servers; those of nodes are charged to the nodes.
     budgets: BTreeMap<Name, Budget>,
 }
 
@@ -81,12 +81,12 @@ impl Observations {
         &self.watch.servers
     }
 
-    /// Returns the troubles of all machines, as last judged.
+    /// Returns the conditions of all machines, as last evaluated.
     pub fn node_conditions(&self) -> &NodeConditions {
         &self.watch.node_conditions
     }
 
-    /// Stores the current troubles of all machines.
+    /// Stores the current conditions of all machines.
     pub(crate) fn set_node_conditions(&mut self, node_conditions: NodeConditions, now: Timestamp) {
         if self.watch.node_conditions != node_conditions {
             self.watch.node_conditions = node_conditions;
@@ -102,7 +102,7 @@ impl Observations {
         }
     }
 
-    /// Counts the recorded start or end of a trouble.
+    /// Counts the recorded start or end of a condition.
     pub(crate) fn record_condition(&mut self, machine: &Identity, now: Timestamp) {
         match machine {
             Identity::Node(node) => self.record(node, now),

@@ -8,7 +8,7 @@ use crate::State;
 pub(crate) struct SpreadRounds {
     /// The services to check in this decision.
     turn: Vec<ServiceName>,
-    /// The service with which the round goes on; `None` between rounds.
+    /// The service with which the round continues; `None` between rounds.
     next: Option<ServiceName>,
     next_round: Timestamp,
     /// The state's basis at the start of the last round, and the number of rounds that have started with it.

@@ -34,7 +34,7 @@ impl TrafficAverages {
             recorded
                 .extend(partners.iter().map(|(service, rate)| ((caller.clone(), service.clone()), rate.get() as f64)));
         }
-        // A new leader goes on from the recorded rates.
+        // A new leader continues from the recorded rates.
         for pair in recorded.keys().chain(sums.keys()) {
             self.0.entry(pair.clone()).or_insert_with(|| recorded.get(pair).copied().unwrap_or(0.0));
         }

@@ -16,7 +16,7 @@ impl PlacementBatches {
     /// The number of new replicas from which a batch is full.
     const SIZE: usize = 5_000;
 
-    /// Returns the first batch of `changes`, and keeps the others. It has everything that frees room. The others only add replicas,
+    /// Returns the first batch of `changes`, and keeps the others. It has everything that frees capacity. The others only add replicas,
     /// node by node, so that each node gets one new generation.
     pub(super) fn begin(&mut self, changes: Vec<Change>) -> Vec<Change> {
         *self = Self::default();
@@ -44,7 +44,7 @@ impl PlacementBatches {
         first
     }
 
-    /// Notes that the last batch has led to `version`.
+    /// Records that the last batch has led to `version`.
     pub(super) fn applied(&mut self, version: StateVersion) {
         self.after = Some(version);
     }

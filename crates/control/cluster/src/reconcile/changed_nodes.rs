@@ -12,12 +12,12 @@ use crate::{State, changed_keys};
 pub(super) struct ChangedNodes {
     nodes: OrdMap<Name, NodeRecord>,
     enrolled: OrdMap<Identity, Enrollment>,
-    /// The nodes that had a risk, a reservation or a trouble, or were named by the caller.
+    /// The nodes that had a risk, a reservation or a condition, or were named by the caller.
     unusual: BTreeSet<Name>,
 }
 
 impl ChangedNodes {
-    /// Returns the nodes whose record or enrolment has changed since the last call, and those that are or were unusual. `observed`
+    /// Returns the nodes whose record or enrollment has changed since the last call, and those that are or were unusual. `observed`
     /// are unusual in a way that the state does not show.
     pub(super) fn take<'a>(&mut self, state: &'a State, observed: impl Iterator<Item = &'a Name>) -> BTreeSet<Name> {
         let with_conditions = state.node_conditions.all().iter().map(|node_condition| node_condition.machine.name());

@@ -8,7 +8,7 @@ use crate::observe::Observations;
 use crate::state::ClockGrade;
 use crate::{Command, State};
 
-/// The most nodes in one command.
+/// The maximum number of nodes in one command.
 const BATCH_SIZE: usize = 1_000;
 
 /// Returns the command that records the grades that have changed. A worse grade counts at once. A better one waits for the node's

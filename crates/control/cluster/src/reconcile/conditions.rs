@@ -1,4 +1,4 @@
-//! The troubles of servers and nodes that need an operator's attention.
+//! The conditions of servers and nodes that need an operator's attention.
 
 use icefield_api::{NodeCondition, NodeConditionKind};
 use icefield_pki::Identity;
@@ -11,7 +11,7 @@ use crate::{Command, State};
 /// A certificate that has less than this left should have been renewed a week ago.
 const EXPIRY_WARNING: Millis = Millis::new(7 * 24 * 3_600_000);
 
-/// Finds the present troubles of all machines, and stores them in `seen`.
+/// Finds the current conditions of all machines, and stores them in `seen`.
 pub(super) fn evaluate(state: &State, seen: &mut Observations, now: Timestamp) {
     let mut found: Vec<(Identity, Timestamp, NodeConditionKind)> = Vec::new();
     for (server, observed) in seen.servers() {
@@ -86,7 +86,7 @@ fn over(state: &State, seen: &Observations, node_condition: &NodeCondition) -> O
     match &node_condition.machine {
         Identity::Server(server) => match seen.servers().get(server) {
             None => Some(NodeConditionStep::Forget),
-            // The disk of a silent server may still be full.
+            // The disk of an unreachable server may still be full.
             Some(observed) => observed.answers().then_some(NodeConditionStep::End),
         },
         Identity::Node(node) => match state.nodes.get(node).filter(|record| !record.removed) {

@@ -105,7 +105,7 @@ impl Config {
         lease.min(self.longest_lease).max(shortest)
     }
 
-    /// Returns the time after which a silent node with this lease gets no new replicas.
+    /// Returns the time after which an unreachable node with this lease gets no new replicas.
     pub(crate) fn suspect_after(lease: Millis) -> Millis {
         lease / 2
     }

@@ -69,7 +69,7 @@ impl DesiredReplicas {
         self.daemons.get(name).map(|daemon| &daemon.nodes)
     }
 
-    /// Returns the indexes of the service's own replicas in rising order, without those on lost nodes.
+    /// Returns the indexes of the service's regular replicas in ascending order, without those on lost nodes.
     pub(crate) fn own(&self, name: &ServiceName, service: &Service, record: &ServiceRecord) -> Vec<ReplicaIndex> {
         if !service.daemon {
             return record.own(service.replicas);
@@ -78,7 +78,7 @@ impl DesiredReplicas {
         nodes.keys().copied().filter(|index| !lost.contains(index)).collect()
     }
 
-    /// Returns the indexes of all replicas that may be placed, in rising order: the service's own, additional ones, and
+    /// Returns the indexes of all replicas that may be placed, in ascending order: the service's own, additional ones, and
     /// those on lost nodes.
     pub(crate) fn all(&self, name: &ServiceName, service: &Service, record: &ServiceRecord) -> Vec<ReplicaIndex> {
         let mut all = self.own(name, service, record);
@@ -96,7 +96,7 @@ impl DesiredReplicas {
     }
 }
 
-/// Returns the node of each replica of the daemon `name`. `engine` must have the nodes and the present placement of the
+/// Returns the node of each replica of the daemon `name`. `engine` must have the nodes and the current placement of the
 /// daemon.
 ///
 /// A replica with volumes gets the index that it had on its node before, because its directories are there.

@@ -93,7 +93,7 @@ fn leave(engine: &mut Engine, state: &State, host: Host) -> Vec<Change> {
     moves
 }
 
-/// Returns the reason for which a replica of `service` cannot move now.
+/// Returns the reason why a replica of `service` cannot move now.
 fn wait(state: &State, service: &ServiceName) -> DrainWait {
     let rollout = state.services.get(service).map(|record| &record.rollout);
     match rollout.is_some_and(|rollout| rollout.is_in_progress() && !rollout.is_inactive()) {

@@ -54,7 +54,7 @@ pub(super) fn evaluate(state: &State, seen: &mut Observations, config: &Config, 
     }
 }
 
-/// Returns the present lease of a node. It allows for the delays that are usual in the fleet and on this server, and
+/// Returns the current lease of a node. It allows for the delays that are usual in the fleet and on this server, and
 /// not only for those of this node.
 pub fn lease(seen: &Observations, config: &Config, node: &str, now: Timestamp) -> Millis {
     config.lease_for(every(seen, config), seen.gap(node, now).max(common(seen, config, now)))
@@ -70,7 +70,7 @@ pub fn every(seen: &Observations, config: &Config) -> Millis {
     config.every(seen.nodes().len()).max(seen.pace)
 }
 
-/// A silent node that is not lost yet.
+/// An unreachable node that is not lost yet.
 struct UnreachableNode<'a> {
     node: &'a Name,
     silence: Millis,
@@ -84,7 +84,7 @@ impl UnreachableNode<'_> {
     }
 }
 
-/// All silent nodes.
+/// All unreachable nodes.
 struct UnreachableNodes<'a> {
     nodes: Vec<UnreachableNode<'a>>,
     /// The heartbeat ages of these nodes, and of nodes that were lost together with them, in ascending order.
@@ -114,7 +114,7 @@ impl<'a> UnreachableNodes<'a> {
                 if observed.is_some() && silence < Config::suspect_after(lease) {
                     silent.flapping.extend(seen.next_record(node, now).map(|until| (node.clone(), until)));
                 }
-                // A new leader does not know how long such a node has been silent, unless it was in contact since.
+                // A new leader does not know how long such a node has been unreachable, unless it was in contact since.
                 if observed.is_some() && silence >= Config::suspect_after(lease) {
                     lost.push(silence);
                 }
@@ -122,7 +122,7 @@ impl<'a> UnreachableNodes<'a> {
             }
             silent.count += 1;
             let leaving = observed.is_some_and(|observed| observed.leaving);
-            // An evacuated node counts as silent for a new leader, too.
+            // An evacuated node counts as unreachable for a new leader, too.
             let is_unreachable =
                 seen.reachability.is_unreachable(node) || observed.is_none() && state.unreachable.contains_key(node);
             if leaving || returning || is_unreachable || silence >= Config::suspect_after(lease) {
@@ -142,7 +142,7 @@ impl<'a> UnreachableNodes<'a> {
         silent
     }
 
-    /// Returns the number of nodes that went silent together with `one`, including itself.
+    /// Returns the number of nodes that became unreachable together with `one`, including itself.
     fn together(&self, one: &UnreachableNode<'_>, config: &Config) -> usize {
         let within = config.together;
         let first = self.silences.partition_point(|silence| *silence + within < one.silence);
@@ -180,7 +180,7 @@ fn declare_lost(health: &mut Health, silent: &UnreachableNodes<'_>, config: &Con
 
 /// Returns the message of an event, if a hold begins or ends.
 fn hold_event(before: &Health, after: &Health, nodes: usize, config: &Config) -> Option<String> {
-    /// The most nodes that the message names.
+    /// The maximum number of nodes that the message names.
     const MAX_LISTED: usize = 50;
     match (before.held.is_empty(), after.held.is_empty()) {
         (true, false) => {

@@ -22,7 +22,7 @@ pub struct Search<'a> {
     pub solvers: &'a [&'a dyn Solver],
     /// The measured use and the expected load.
     pub forecasts: &'a Forecasts,
-    /// The most replicas that may move. The default is a tenth of the placed replicas, and at least 10.
+    /// The maximum number of replicas that may move. The default is a tenth of the placed replicas, and at least 10.
     pub moves: Option<u32>,
     /// The number of threads.
     pub threads: usize,
@@ -60,10 +60,10 @@ pub enum SearchRejection {
     Overflow,
 }
 
-/// Searches for a better layout, and for room for the expected replicas.
+/// Searches for a better layout, and for capacity for the expected replicas.
 ///
 /// # Errors
-/// The state does not allow a rebalancing now.
+/// The state does not allow a rebalance now.
 pub fn propose(state: &State, search: &Search<'_>) -> Result<RebalanceProposal, SearchRejection> {
     ensure_settled(state)?;
     let state = &without_reservations(state);
@@ -155,7 +155,7 @@ fn to_proposal(
     }
 }
 
-/// Says which solver has won and by how much, for the reasons of moves, which `explain` shows.
+/// Describes which solver has won and by how much, for the reasons of moves, which `explain` shows.
 fn credit(before: f64, solvers: &[SolverOutcome]) -> Option<String> {
     let winner = solvers.iter().find(|own| own.won)?;
     let cost = winner.cost?;

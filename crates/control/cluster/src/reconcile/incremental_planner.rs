@@ -48,7 +48,7 @@ struct NodeInputs {
     reserved: Size,
 }
 
-/// The facts that a service's demands were made from, besides its declaration and the placement.
+/// The facts that a service's demands were made from, besides its spec and the placement.
 #[derive(Debug)]
 struct ServiceInputs {
     record: ServiceRecord,
@@ -142,13 +142,13 @@ impl IncrementalPlanner {
         }
     }
 
-    /// Returns moves of `replicas` to nodes that have room for the memory that their services want. The state must have been solved
+    /// Returns moves of `replicas` to nodes that have capacity for the memory that their services want. The state must have been solved
     /// before.
     pub(super) fn with_desired_memory(&mut self, state: &State, replicas: &BTreeSet<ReplicaId>) -> Vec<Change> {
         let mut replicas = replicas.clone();
         let changes = loop {
             let changes = self.place_with_desired_memory(state, &replicas);
-            // A replica that finds no node stays where it is, so its room is not free for the others.
+            // A replica that finds no node stays where it is, so its capacity is not free for the others.
             let placed: BTreeSet<&ReplicaId> = changes.iter().map(|change| &change.replica).collect();
             if replicas.extract_if(.., |replica| !placed.contains(replica)).count() == 0 || replicas.is_empty() {
                 break changes;
@@ -218,7 +218,7 @@ impl IncrementalPlanner {
         self.engine.equally_good_nodes(replica)
     }
 
-    /// Returns the room in a quota, as of the last decision; see [`Engine::remaining_quota`].
+    /// Returns the capacity in a quota, as of the last decision; see [`Engine::remaining_quota`].
     pub(super) fn free_quota_in(&mut self, namespace: &Name) -> Option<(Name, Size)> {
         self.engine.remaining_quota(namespace)
     }
@@ -342,8 +342,7 @@ impl IncrementalPlanner {
         }
     }
 
-    /// Updates the services whose demands may have changed; `before` is the previous spec, if another one was put in
-    /// force.
+    /// Updates the services whose demands may have changed; `before` is the previous spec, if another one was applied.
     fn sync_services(
         &mut self,
         state: &State,

@@ -7,7 +7,7 @@ use crate::observe::Observations;
 use crate::state::{JobRecord, JobStep};
 use crate::{Command, State};
 
-/// Returns the next step of each job that can go on.
+/// Returns the next step of each job that can continue.
 pub(super) fn due(state: &State, seen: &Observations, now: Timestamp) -> Vec<Command> {
     let Some(spec) = state.spec.as_deref() else { return Vec::new() };
     let due = spec.jobs.iter().filter_map(|(name, job)| {

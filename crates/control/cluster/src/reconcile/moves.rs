@@ -32,7 +32,7 @@ fn step(state: &State, seen: &Observations, replica: &ReplicaId, running: &Volum
     if epochs.iter().any(|(id, epoch)| stored.get(id).and_then(StoredVolume::epoch) != Some(*epoch)) {
         return None;
     }
-    // Something else may have taken the room meanwhile.
+    // Something else may have taken the capacity meanwhile.
     if obstacles(state, replica, to).is_some() {
         return abort(MoveAbort::NoCapacity);
     }

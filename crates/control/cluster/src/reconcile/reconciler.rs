@@ -18,10 +18,10 @@ use crate::{Command, State};
 /// Returns the commands that are due now, in order; none if everything is as declared.
 ///
 /// The commands do not conflict with each other. Call it again when they are applied, because leases change the
-/// placement, the placement changes rollouts, and rollouts change the placement. If a command is refused, wait for the
+/// placement, the placement changes rollouts, and rollouts change the placement. If a command is rejected, wait for the
 /// next change or tick first.
 ///
-/// The health of the nodes is as it was last judged; see [`Reconciler::reconcile`].
+/// The health of the nodes is as it was last evaluated; see [`Reconciler::reconcile`].
 pub fn reconcile(state: &State, seen: &Observations, config: &Config, now: Timestamp) -> Vec<Command> {
     Reconciler::new().decide(state, seen, config, now).0
 }
@@ -57,16 +57,16 @@ pub struct Reconciler {
     volumes: VolumeSync,
     /// The moves away from draining nodes.
     leaving: DrainMoves,
-    /// The moves of a rebalancing that were tried last.
+    /// The moves of a rebalance that were tried last.
     tried: SafeMoves,
-    /// The moves to nodes with room for new sizes.
+    /// The moves to nodes with capacity for new sizes.
     growing: sizes::SizeMoves,
     /// The moves away from nodes with a high risk.
     escaping: DrainMoves,
     /// The moves away from nodes that may run short of CPU, and the one of them that the last decision has made.
     relieving: overload::OverloadMoves,
     relief: Option<(ReplicaId, Name)>,
-    /// The turns of interrupted pushes for which the way back was proposed.
+    /// The turns of interrupted pushes for which the rollback was proposed.
     undone: BTreeSet<u64>,
     /// The number of placement decisions so far.
     decisions: u64,
@@ -81,7 +81,7 @@ impl Reconciler {
     /// Returns the commands that are due now; see [`reconcile`]. Call it after each change, and at least ten times a second: a delay counts
     /// as a stall of this server, not as missed heartbeats.
     ///
-    /// It also judges the health of the nodes, stores in `seen` which replicas fit on no node and why, and adds the
+    /// It also evaluates the health of the nodes, stores in `seen` which replicas fit on no node and why, and adds the
     /// notes in `seen` to the commands.
     pub fn reconcile(
         &mut self,
@@ -144,7 +144,7 @@ impl Reconciler {
         self.prepared = (!solution.changes.is_empty()).then_some((state.basis, solution));
     }
 
-    /// Notes that the last [`Command::Place`] has led to `version`. A large placement then goes on without being decided again.
+    /// Records that the last [`Command::Place`] has led to `version`. A large placement then continues without being decided again.
     pub fn placed(&mut self, version: StateVersion) {
         self.batches.applied(version);
     }

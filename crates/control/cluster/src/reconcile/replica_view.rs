@@ -11,7 +11,7 @@ const WITNESSED: Millis = Millis::new(500);
 /// The health of a declared replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ReplicaHealth {
-    /// The replica is on no node.
+    /// The replica is unplaced.
     Nowhere,
     /// The health is unknown: the node has not sent a heartbeat yet, or not recently, or not since the last decision
     /// about the replica. The node may also be lost, if the replica cannot run elsewhere.

@@ -12,7 +12,7 @@ use crate::{Command, State};
 
 /// The label under which the placement engine knows the risk of a node.
 pub(super) const LABEL: &str = "risk-of-failing";
-/// The most replicas that leave in one step.
+/// The maximum number of replicas that leave in one step.
 const MAX_CONCURRENT_MOVES: usize = 4;
 /// The least time between two steps.
 const MOVE_INTERVAL: Millis = Millis::new(5_000);

@@ -25,7 +25,7 @@ pub(super) struct SafeMoves {
 #[derive(Debug, Clone, PartialEq)]
 struct Move {
     change: Change,
-    /// True if the replica serves on its present node.
+    /// True if the replica serves on its current node.
     serves: bool,
 }
 
@@ -137,7 +137,7 @@ impl SafeMoves {
 pub(super) struct PendingMoves<K> {
     from: Option<K>,
     changes: Vec<Change>,
-    /// The moves that were possible the last time, so that the same ones are not tried again.
+    /// The moves that were possible the last time, so that the same ones are not retried.
     tried: SafeMoves,
 }
 

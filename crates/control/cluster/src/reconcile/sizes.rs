@@ -14,7 +14,7 @@ use crate::observe::Observations;
 use crate::state::{SizeChange, SizeGrants};
 use crate::{Command, State};
 
-/// Moves to nodes with room, decided from one version of the state, its suspect nodes, and the replicas that lack room.
+/// Moves to nodes with capacity, decided from one version of the state, its suspect nodes, and the replicas that lack capacity.
 pub(super) type SizeMoves = PendingMoves<(StateVersion, BTreeSet<Name>, BTreeSet<ReplicaId>)>;
 
 /// Returns the command that doubles the memory of services with a replica that was killed for want of it.
@@ -43,10 +43,10 @@ pub(super) fn after_oom_kills(state: &State, seen: &Observations, now: Timestamp
     (!changes.is_empty()).then_some(Command::Resize { at: now, changes })
 }
 
-/// Returns the command that gives the next replicas their sizes, or else the one that moves replicas to nodes with room for them.
+/// Returns the command that gives the next replicas their sizes, or else the one that moves replicas to nodes with capacity for them.
 ///
-/// A replica grows only into free room of its node and its quota; see also [`growth_capacity`]. Replicas that have to restart for it, or to
-/// move, do so by the rules of a rollout. Only a replica that waits for memory is moved, never its neighbours. CPU is no limit, so
+/// A replica grows only into free capacity of its node and its quota; see also [`growth_capacity`]. Replicas that have to restart for it,
+/// or to move, do so by the rules of a rollout. Only a replica that waits for memory is moved, never its neighbours. CPU is no limit, so
 /// `overload` decides about moves for it.
 pub(super) fn due(
     state: &State,
@@ -151,7 +151,7 @@ impl GrantRound<'_> {
     }
 }
 
-/// Returns the room that the replicas of a node may grow into.
+/// Returns the capacity that the replicas of a node may grow into.
 fn free_capacity_on(state: &State, planner: &mut IncrementalPlanner, node: &Name) -> Size {
     let free = planner.free_capacity_on(node);
     let declared = state.spec.as_ref().and_then(|spec| spec.fleet_node(node.as_str()));

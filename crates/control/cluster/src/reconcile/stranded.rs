@@ -30,7 +30,7 @@ fn stranded<'a>(
     node: &'a Name,
     now: Timestamp,
 ) -> impl Iterator<Item = Change> + 'a {
-    // Nobody knows what runs on a silent node.
+    // Nobody knows what runs on an unreachable node.
     let is_heard = seen.node(node.as_str()).is_some() && !seen.health().is_suspect(node.as_str());
     let replicas = state.placed.on_node(node.as_str()).map(|(replica, _)| replica).filter(move |_| is_heard);
     let replicas = replicas.filter(move |replica| can_leave(state, replica) && waits(state, seen, node, replica, now));

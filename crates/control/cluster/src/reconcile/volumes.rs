@@ -10,7 +10,7 @@ use crate::observe::Observations;
 use crate::state::{Usage, VolumeRecord, VolumeStep, VolumeUpdate};
 use crate::{Command, State};
 
-/// The most updates in one command.
+/// The maximum number of updates in one command.
 const BATCH: usize = 500;
 
 /// Finds the records that differ from the nodes' reports. It compares them only when one of both has changed.

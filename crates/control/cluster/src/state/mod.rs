@@ -125,7 +125,7 @@ pub struct State {
     /// The record of each base that declares a system.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub bases: BTreeMap<Name, BaseRecord>,
-    /// The systems that each node was asked to run, with their outcomes, newest last.
+    /// The systems that each node was told to run, with their outcomes, newest last.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub systems: BTreeMap<Name, VecDeque<SystemEntry>>,
     /// The closures in the cluster's cache, by their first paths.
@@ -153,15 +153,15 @@ pub struct State {
     /// The services whose number of replicas a user has set.
     #[serde(default, skip_serializing_if = "Scales::is_empty")]
     pub scales: Scales,
-    /// The rebalancing that is under way.
+    /// The rebalance in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rebalance: Option<Rebalance>,
     /// The capacity reserved for expected replicas.
     #[serde(default, skip_serializing_if = "Reservations::is_empty")]
     pub reservations: Reservations,
-    /// The specs that were put in force, newest last.
+    /// The specs that were applied, newest last.
     pub history: VecDeque<HistoryEntry>,
-    /// The newest past specs, without the one in force.
+    /// The newest past specs, without the current one.
     #[serde(default, skip_serializing_if = "RetainedSpecs::is_empty")]
     pub retained_specs: RetainedSpecs,
     /// The releases of the teams' stacks.

@@ -72,7 +72,7 @@ pub(crate) fn refusal(applied: Applied) -> String {
 }
 
 impl Sample {
-    /// Returns a state in which `nodes` have registered and `spec` is in force.
+    /// Returns a state in which `nodes` have registered and `spec` is applied.
     pub(crate) fn with(nodes: &[&str], spec: &Spec) -> Self {
         let mut sample = Self::default();
         for node in nodes {

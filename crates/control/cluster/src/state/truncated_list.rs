@@ -14,7 +14,7 @@ pub struct TruncatedList<T> {
 }
 
 impl<T> TruncatedList<T> {
-    /// The most items that are kept.
+    /// The maximum number of items to retain.
     const MAX_LISTED: usize = 10;
 
     /// Returns true if the list is empty.

@@ -11,7 +11,7 @@ use crate::observe::{NodeObservation, Observations};
 const CHILDREN: usize = 4;
 /// The maximum number of fallback peers in case a node's ancestors fail: this many from its own zone, and this many from all zones.
 const OTHERS: usize = 4;
-/// The most peers that a node is given.
+/// The maximum number of peers that a node is given.
 const MAX_PEERS: usize = 12;
 /// The label that names a node's zone, in which nodes are near each other. Nodes without it form a zone of their own.
 const ZONE: &str = "zone";
@@ -81,7 +81,7 @@ impl ClosureDistribution {
     pub fn peers_for(&self, node: &Name) -> Vec<ClosurePeer> {
         let Some((zone, place)) = self.place.get(node) else { return Vec::new() };
         let line = &self.zones[zone];
-        // A node that asks for a closure that it runs has lost it. It is treated as the first node without it.
+        // A node that requests a closure that it runs has lost it. It is treated as the first node without it.
         let lost = |line: &[Candidate], place: usize| {
             if line[place].lacks { place } else { with_closure(line).count() }
         };

@@ -15,7 +15,7 @@ use crate::count::count;
 use crate::observe::Observations;
 use crate::reconcile::differences;
 
-/// The most differences from a backup that are listed.
+/// The maximum number of differences from a backup that are listed.
 const MAX_DIFFERENCES: usize = 10;
 
 /// Returns all conditions, the most urgent first. `status` needs everything but them.
@@ -109,7 +109,7 @@ pub fn machine_condition(NodeCondition { machine, since, kind }: &NodeCondition,
     }
 }
 
-/// Says when a certificate expires: `expires in 3 days`.
+/// Describes when a certificate expires: `expires in 3 days`.
 pub fn expiry(ends: Timestamp, now: Timestamp) -> String {
     const DAY: u64 = 24 * 3_600_000;
     match (ends - now).get() {

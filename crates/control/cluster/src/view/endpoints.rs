@@ -10,7 +10,7 @@ use crate::State;
 use crate::observe::{Observations, is_healthy};
 
 /// Returns the endpoints of `service`: one for each replica that serves. Replicas that a blue/green rollout hides are
-/// left out: new ones until the switch, and old ones after it.
+/// omitted: new ones until the switch, and old ones after it.
 ///
 /// A replica also counts as serving until its node's first heartbeat, so that a new leader does not remove working endpoints. Replicas that
 /// a rollout has just placed there may still be starting, so they are omitted if the service can spare them.

@@ -1,4 +1,4 @@
-//! The differences between two declarations, field by field.
+//! The differences between two specs, field by field.
 //!
 //! They are read from the canonical JSON, so that no field can be forgotten. It contains no values of secrets, only the
 //! numbers of their versions.
@@ -10,13 +10,13 @@ use serde_json::{Map, Value};
 
 /// The maximum number of changed fields reported per object.
 const FIELDS: usize = 100;
-/// The most characters that are shown of a value.
+/// The maximum number of characters that are shown of a value.
 const WIDTH: usize = 60;
-/// The most characters that are shown before the first difference of a long value.
+/// The maximum number of characters that are shown before the first difference of a long value.
 const LEAD: usize = 20;
 /// The maximum number of changed lines shown for a string.
 const LINES: usize = 12;
-/// Levels of the JSON that are left out of a field's path, because they mean nothing to users.
+/// Levels of the JSON that are omitted of a field's path, because they mean nothing to users.
 const OMITTED_KEYS: [&str; 10] =
     ["unit", "gateway", "machine", "rules", "content", "text", "command", "probe", "fixed", "in"];
 

@@ -99,7 +99,7 @@ fn undeclared_node(state: &State, seen: &Observations, name: &Name, record: &Nod
     seen_node(state, seen, Some(record), node)
 }
 
-/// Adds what the state and the heartbeats know of the node beyond its declaration.
+/// Adds what the state and the heartbeats know of the node beyond its spec.
 fn seen_node(state: &State, seen: &Observations, record: Option<&NodeRecord>, mut node: NodeStatus) -> NodeStatus {
     let mut cpu = 0_u64;
     let mut memory = 0_u64;

@@ -31,11 +31,11 @@ pub fn plan_report(state: &State, spec: &ResolvedSpec) -> PlanReport {
     }
     let mut placement = next.placed.placement().clone();
     follow(&mut placement, &solution.changes);
-    // If the spec is in force already, the changes that are still to come are under way anyway: applying it again adds none.
+    // If the spec is already applied, the changes that are still to come are in progress anyway: applying it again adds none.
     let mut declared = if same { Vec::new() } else { changes(state.spec.as_deref(), spec) };
     declared.extend(volume_changes(state, &next));
     let moved = if same { &[] } else { solution.changes.as_slice() };
-    // A pending attempt of a job is a condition of its own, and no reason to refuse a spec.
+    // A pending attempt of a job is a condition of its own, and no reason to reject a spec.
     solution
         .unplaced
         .retain(|unplaced| !state.is_tentative_replica(&unplaced.replica) && !next.is_job(&unplaced.replica.service));

@@ -3,7 +3,7 @@ use icefield_spec::{Millis, ServiceName, Unit};
 
 use crate::State;
 
-/// Returns the size that replicas of a service with `unit` ask for. The caller adds their use, which is not in the state.
+/// Returns the size that replicas of a service with `unit` request. The caller adds their use, which is not in the state.
 pub fn sizing(state: &State, service: &ServiceName, unit: &Unit) -> Sizing {
     let declared = state.spec.as_ref().and_then(|spec| spec.services.get(service));
     let record = state.services.get(service);

@@ -66,7 +66,7 @@ pub fn status(state: &State, seen: &Observations, group: Group) -> Status {
     Status { conditions: conditions(state, seen, &status), ..status }
 }
 
-/// Returns the status of some services, without replicas that are left over on other nodes. Those that do not exist are left out.
+/// Returns the status of some services, without replicas that are left over on other nodes. Those that do not exist are omitted.
 pub fn services<'a>(
     state: &State,
     seen: &Observations,

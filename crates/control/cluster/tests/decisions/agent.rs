@@ -77,7 +77,7 @@ impl Agent {
         self.fence = 0;
     }
 
-    /// Advances the node to `now`: processes go on, and their supervisors kill singletons whose time is over.
+    /// Advances the node to `now`: processes continue, and their supervisors kill singletons whose time is over.
     pub(crate) fn pass(&mut self, now: u64) {
         for process in self.processes.values_mut() {
             process.pass(now);

@@ -1,4 +1,4 @@
-//! Rollouts of a base: nodes change their system in waves, and go back if one of them fails.
+//! Rollouts of a base: nodes change their system in waves, and roll back if one of them fails.
 
 use std::collections::BTreeSet;
 
@@ -102,7 +102,7 @@ fn one_node_rolling_back_rolls_back_the_base() {
     assert_eq!(touched.count(), 1, "only the first was asked");
     let status = world.status().bases.remove(0);
     assert_eq!(status.rollout.message, "n1 rolled back automatically: no server answers");
-    // The version that failed is not tried again by itself.
+    // The version that failed is not retried by itself.
     world.run(30_000);
     assert_eq!(rollout(&world), RolloutState::RolledBack);
     world.apply(&fleet(4, "v2", update()));
@@ -291,7 +291,7 @@ fn one_node_rolls_back_alone_and_stays_there() {
     world.apply(&fleet(2, "v3", update()));
     follow(&mut world, 1);
     assert_eq!(running(&world), BTreeSet::from(["v3".to_owned()]));
-    // No node goes back to a version that the base itself was rolled back from.
+    // No node rolls back to a version that the base itself was rolled back from.
     let step = BaseStep::Steer { action: RolloutAction::Undo };
     world.propose(Command::Base { at: world.time(), base: name("std"), to: None, seen: None, step });
     follow(&mut world, 1);
@@ -335,7 +335,7 @@ fn the_rollout_waits_for_a_zone_whose_node_has_not_reported() {
     };
     world.run(800);
     assert!(asked(&world).is_empty() && !world.state.nodes["n1"].lost, "{:#?}", world.summary());
-    // A lost node is left out, and follows when it is back.
+    // A lost node is omitted, and follows when it is back.
     world.until(5_000, |world| asked(world) == ["n2"]);
     assert!(world.state.nodes["n1"].lost);
     world.agents.get_mut("n1").unwrap().connected = true;
@@ -373,7 +373,7 @@ fn two_on_their_way(second: &str) -> (World, &'static str) {
 #[test]
 fn nodes_switching_in_two_zones_finish_first() {
     let (mut world, other) = two_on_their_way("v2");
-    // The two nodes are more than the one that a trial may change at once, and they may be in different zones.
+    // The two nodes are more than the one that a canary phase may change at once, and they may be in different zones.
     world.apply(&fleet(6, "v3", Update { max_unavailable: 1, ..update() }));
     world.until(20_000, |world| {
         let is_over = !is_open(world, other);

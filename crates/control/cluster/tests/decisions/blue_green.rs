@@ -1,4 +1,4 @@
-//! Blue/green rollouts: all replicas of the new version start beside the old ones.
+//! Blue/green rollouts: all replicas of the new version start alongside the old ones.
 
 use icefield_api::{RolloutAction, RolloutPhase, RolloutState};
 use icefield_spec::{ReplicaIndex, Wait};
@@ -65,7 +65,7 @@ fn what_an_undone_rollout_left_serving_goes_before_green_comes() {
     let mut world = World::settled(&of_two("v1"));
     world.apply(&of_two("v2"));
     world.until(20_000, |world| world.phase() == RolloutPhase::Switched);
-    // The service now has four replicas instead of two, so two of v1 have yet to start when it goes back to v1.
+    // The service now has four replicas instead of two, so two of v1 have yet to start when it rolls back to v1.
     world.apply(&blue_green("v2", AT_ONCE, 60_000));
     world.run(3_000);
     world.steer(RolloutAction::Undo);

@@ -7,7 +7,7 @@ use icefield_spec::{Base, CLOCK_LABEL, Condition, Name, Nanos, Spec, TimeSync, T
 use crate::declare::{name, web};
 use crate::world::World;
 
-/// Returns a spec in which `web` needs a clock within a millisecond, and `n1` and `n2` of three nodes have a source of time.
+/// Returns a spec in which `web` needs a clock within a millisecond, and `n1` and `n2` of three nodes have a time source.
 fn timed() -> Spec {
     let mut spec = web(3, "v1", 1);
     let time = Some(TimeSync::Ntp { servers: vec!["10.0.0.1".into()], interval: None });

@@ -42,7 +42,7 @@ pub(crate) fn daemon(version: &str) -> Service {
     Service { daemon: true, ..service(version, 0) }
 }
 
-/// Returns a spec with nodes `n1`, `n2`, …, each with room for eight replicas, and the given services.
+/// Returns a spec with nodes `n1`, `n2`, …, each with capacity for eight replicas, and the given services.
 pub(crate) fn spec(nodes: u32, services: &[(&str, Service)]) -> Spec {
     let machine = Machine::new(Cpu::from_millis(4_000), Bytes::new(8 << 30));
     let node = |number: u32| (name(&format!("n{number}")), Node { address: None, machine: machine.clone() });

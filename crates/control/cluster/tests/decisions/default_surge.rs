@@ -1,4 +1,4 @@
-//! The default rollout: an extra replica starts first, where there is room.
+//! The default rollout: an extra replica starts first, where there is capacity.
 
 use icefield_api::RolloutState;
 use icefield_spec::{Millis, Service, Spec, Update};
@@ -15,7 +15,7 @@ fn rollout_message(world: &World, service: &str) -> String {
     status.and_then(|status| status.rollout).map(|rollout| rollout.message).unwrap_or_default()
 }
 
-/// Returns a node with `api` and `web`, and with room for one more replica.
+/// Returns a node with `api` and `web`, and with capacity for one more replica.
 fn room_for_one(api: &str, web: &str) -> Spec {
     let mut spec = preferring_surge(web, 1);
     spec.services.insert(name("api"), preferring_surge(api, 1).services["web"].clone());

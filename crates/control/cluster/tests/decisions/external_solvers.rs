@@ -10,7 +10,7 @@ use crate::declare::{name, service, spec};
 use crate::rebalance::crowded;
 use crate::world::World;
 
-/// Returns three nodes with room for eight replicas each. Twelve replicas that want to be spread are on the first two.
+/// Returns three nodes with capacity for eight replicas each. Twelve replicas that want to be spread are on the first two.
 fn uneven() -> World {
     let mut web = service("v1", 12);
     web.rules.spread = vec![Spread::over(Affinity::same_node())];

@@ -1,4 +1,4 @@
-//! Nodes with late heartbeats, and many nodes that go silent together.
+//! Nodes with late heartbeats, and many nodes that become unreachable together.
 
 use icefield_api::NodeState;
 

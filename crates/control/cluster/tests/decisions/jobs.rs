@@ -1,4 +1,4 @@
-//! Jobs: each runs to its end and never twice at once. The model checks the latter at every step.
+//! Jobs: each runs to completion and never twice at once. The model checks the latter at every step.
 
 use icefield_api::{AttemptOutcome, JobRun, RolloutState, RunCause, RunOutcome};
 use icefield_cluster::state::{JobRejection, JobStep};

@@ -31,7 +31,7 @@ fn start(world: &mut World, to: &[(&str, &str)]) {
     world.fewest = usize::MAX;
 }
 
-/// Runs the rebalancing to its end, and returns the message about it.
+/// Runs the rebalance to its end, and returns the message about it.
 fn end(world: &mut World) -> String {
     world.until(60_000, |world| world.state.rebalance.is_none());
     let messages = world.messages().into_iter().rev();

@@ -1,4 +1,4 @@
-//! Plans from measurements and forecasts: their moves, and the room that they keep for expected replicas.
+//! Plans from measurements and forecasts: their moves, and the capacity that they keep for expected replicas.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
@@ -21,7 +21,7 @@ fn tenths(replicas: u32, tenths: u64) -> Service {
     service
 }
 
-/// Returns three nodes with one replica of `web` and two of `small`, which leave no node room for another of `web`.
+/// Returns three nodes with one replica of `web` and two of `small`, which leave no node capacity for another of `web`.
 fn fragmented(web: u32, others: u32) -> Spec {
     spec(3, &[("web", tenths(web, 8)), ("small", tenths(2, 3)), ("other", tenths(others, 8))])
 }
@@ -54,7 +54,7 @@ fn expecting(world: &World, more: u32) -> Forecasts {
     }
 }
 
-/// Returns the world of [`fragmented`] after a plan has made room for one more replica of `web`.
+/// Returns the world of [`fragmented`] after a plan has freed capacity for one more replica of `web`.
 fn reserved() -> World {
     let mut world = World::settled(&fragmented(1, 0));
     let proposal = plan(&world, &expecting(&world, 2));
@@ -113,7 +113,7 @@ fn no_running_replica_stays_down_for_a_reservation() {
 fn capacity_that_is_taken_meanwhile_is_not_reserved() {
     let mut world = World::settled(&fragmented(1, 0));
     let proposal = plan(&world, &expecting(&world, 1));
-    // Without the move, the room is not free.
+    // Without the move, the capacity is not free.
     accept(&mut world, RebalanceProposal { changes: Vec::new(), ..proposal });
     assert!(has_said(&world, "reserved capacity for 0 of 1 expected replicas"), "{:?}", world.messages());
     assert_eq!((world.placed(), world.status().reservations), (1, Vec::new()));

@@ -188,7 +188,7 @@ fn an_undo_uses_the_rollout_strategy() {
         world.until(20_000, World::is_settled);
         assert_eq!((world.rollout(), world.revisions()), (RolloutState::RolledBack, only("v1")), "on the way");
         assert!(matches!(world.steer(RolloutAction::Undo), Applied::Rejected(_)), "it is there already");
-        // The undone version is tried again only if another one was applied in between.
+        // The undone version is retried only if another one was applied in between.
         world.apply(&one);
         world.apply(&two);
         world.until(60_000, World::is_settled);

@@ -1,4 +1,4 @@
-//! A model of a node's NixOS system, which switches to the planned one or goes back, in virtual time.
+//! A model of a node's NixOS system, which switches to the planned one or rolls back, in virtual time.
 
 use icefield_api::{SystemReport, SystemState};
 use icefield_plan::{GenerationNumber, PlannedSystem};

@@ -1,4 +1,4 @@
-//! Replicas that are tied to their node by a volume there.
+//! Replicas that are pinned to their node by a volume there.
 
 use icefield_api::{NodeAction, VolumeChoice, VolumeDetach};
 use icefield_cluster::state::VolumeStep;

@@ -69,7 +69,7 @@ impl World {
         }
     }
 
-    /// Returns the present time as the cluster has it.
+    /// Returns the current time as the cluster has it.
     pub(crate) fn time(&self) -> Timestamp {
         Timestamp::from_millis(self.now)
     }
@@ -341,7 +341,7 @@ impl World {
     }
 
     /// Returns true if every declared replica is healthy where it is placed and has its service's target revision,
-    /// nothing else runs, and no rollout is under way.
+    /// nothing else runs, and no rollout is in progress.
     pub(crate) fn is_settled(&self) -> bool {
         let Some(spec) = &self.state.spec else { return false };
         let done = self.state.services.values().all(|record| !record.rollout.is_in_progress());

@@ -8,7 +8,7 @@ use super::record::Record;
 use crate::disk::DiskFile;
 use crate::types::{LogId, Vote};
 
-/// The combined contents of the log's files: the facts that must not be forgotten, and the place of each entry.
+/// The combined contents of the log's files: the facts that must not be forgotten, and the location of each entry.
 #[derive(Debug, Default)]
 pub(super) struct Contents {
     /// This server's last vote.
@@ -106,7 +106,7 @@ impl Contents {
         self.entries.back().and_then(|place| self.find(place))
     }
 
-    /// Returns the entries of `range`, up to `bytes` in total but at least one, and true if none had to be left out.
+    /// Returns the entries of `range`, up to `bytes` in total but at least one, and true if none had to be omitted.
     pub(super) fn range(&self, range: &Range<u64>, bytes: usize) -> (Vec<EntryLocation>, bool) {
         let skip = usize::try_from(range.start.saturating_sub(self.first)).unwrap_or(usize::MAX);
         let count = usize::try_from(range.end.saturating_sub(self.first.max(range.start))).unwrap_or(usize::MAX);

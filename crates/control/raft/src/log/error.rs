@@ -51,7 +51,7 @@ pub(crate) enum Corruption {
 }
 
 impl LogError {
-    /// Returns true if the disk has no space left. Then the write may be tried again.
+    /// Returns true if the disk has no space left. Then the write may be retried.
     pub(crate) fn is_full(&self) -> bool {
         matches!(self, Self::Io(error) if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded))
     }

@@ -2,7 +2,7 @@
 //!
 //! The log is a sequence of files, `log-00000001` and so on, that are only appended to. Each write is one frame
 //! (`frame`) of records (`record`), and waits for the disk once. Reading all files yields the `contents`: the vote, and
-//! the place of each entry. When a file is full, the next one begins. It repeats the facts that are still needed when
+//! the location of each entry. When a file is full, the next one begins. It repeats the facts that are still needed when
 //! the older files are removed, which happens once no entry in them is needed.
 //!
 //! `store` is the log as Raft uses it, with the newest entries in memory (`recent`). Only `writer` writes to the files.
@@ -98,7 +98,7 @@ impl LogFiles {
     }
 
     /// Returns the entries of `range` with their sizes in bytes, up to `bytes` in total but at least one, and true if
-    /// none had to be left out.
+    /// none had to be omitted.
     pub(super) fn read(&self, range: &Range<u64>, bytes: usize) -> Result<(Vec<(Entry, usize)>, bool), LogError> {
         let (found, complete) = self.contents().range(range, bytes);
         let entries: Result<_, LogError> = found.iter().map(|found| Ok((read(found)?, found.length))).collect();
@@ -151,7 +151,7 @@ pub(super) fn files(disk: &dyn Disk) -> io::Result<Vec<String>> {
     Ok(numbers(disk)?.into_iter().map(name).collect())
 }
 
-/// Removes the log, the newest files first. If this is interrupted, the remaining files are refused as damaged, or
+/// Removes the log, the newest files first. If this is interrupted, the remaining files are rejected as damaged, or
 /// removed by the next call.
 pub(super) fn remove(disk: &dyn Disk) -> io::Result<()> {
     for number in numbers(disk)?.into_iter().rev() {

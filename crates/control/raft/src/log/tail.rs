@@ -53,7 +53,7 @@ impl Tail {
         Ok(())
     }
 
-    /// Begins the next file, with the facts that it must repeat and room for `size` more bytes. If that fails, the log
+    /// Begins the next file, with the facts that it must repeat and capacity for `size` more bytes. If that fails, the log
     /// continues in the current file.
     pub(super) fn begin(&mut self, size: u64, disk: &dyn Disk, contents: &Mutex<Contents>) -> Result<(), LogError> {
         let mut contents = contents.lock();

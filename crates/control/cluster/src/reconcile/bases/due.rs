@@ -8,7 +8,7 @@ use crate::observe::Observations;
 use crate::state::{BaseStep, SwitchProgress};
 use crate::{Command, State};
 
-/// Returns the new outcomes of nodes' systems, and the next step of each base that can go on.
+/// Returns the new outcomes of nodes' systems, and the next step of each base that can continue.
 pub(in crate::reconcile) fn due(state: &State, seen: &Observations, now: Timestamp) -> Vec<Command> {
     let mut commands = Vec::new();
     let mut has_advanced = false;
@@ -69,7 +69,7 @@ impl BaseView<'_> {
         if self.is_trial() { self.trial() } else { self.advance(usize::MAX) }
     }
 
-    /// Returns the next step of a node that was asked to run a system. It does not depend on the state of the rollout.
+    /// Returns the next step of a node that was told to run a system. It does not depend on the state of the rollout.
     fn of_member(&self, member: &Member<'_>) -> Option<BaseStep> {
         let progress = member.asked?.progress;
         if progress.is_ready_long_enough() {
@@ -97,7 +97,7 @@ impl BaseView<'_> {
         is_empty.then(|| BaseStep::AllowReboot { node: node() })
     }
 
-    /// Returns the reason for which the rollout has failed on this node, if it has.
+    /// Returns the reason why the rollout has failed on this node, if it has.
     fn failure(&self, member: &Member<'_>) -> Option<String> {
         let node = member.node;
         let because = |message: &str| if message.is_empty() { String::new() } else { format!(": {message}") };

@@ -104,7 +104,7 @@ impl<'a> BaseView<'a> {
         matches!(self.update.kind, Strategy::Canary { share, .. } if share.of(able) >= able)
     }
 
-    /// Returns the trial that this base takes part in.
+    /// Returns the canary phase that this base takes part in.
     pub(super) fn canaries(&self) -> Trial<'a> {
         if self.shares_trial() {
             return self.fleet.batches[&self.record.batch].trial;

@@ -18,11 +18,11 @@ const ZONE: &str = "zone";
 pub(crate) enum NodeProgress {
     /// Its agent cannot switch systems, so the node is skipped.
     Unable,
-    /// The node keeps its present system until the base gets another one.
+    /// The node keeps its current system until the base gets another one.
     Held,
     /// The node runs the target system and was healthy for long enough.
     Updated,
-    /// The node was asked to run the target system, and has not completed that yet.
+    /// The node was told to run the target system, and has not completed that yet.
     InProgress,
     /// The node is lost. It is switched when it returns.
     Away,
@@ -38,7 +38,7 @@ pub(crate) struct Member<'a> {
     pub(super) node: &'a Name,
     pub(super) zone: String,
     pub(super) asked: Option<&'a BaseNode>,
-    /// The agent's report about the system that the node was asked to run last.
+    /// The agent's report about the system that the node was told to run last.
     pub(super) report: Option<&'a SystemReport>,
     pub(super) progress: NodeProgress,
 }
@@ -135,7 +135,7 @@ impl<'a> BaseView<'a> {
         member.progress == NodeProgress::Updated && running.is_some_and(|system| *system != self.record.target)
     }
 
-    /// Returns the nodes that were switched to another system by hand.
+    /// Returns the nodes that were switched to another system manually.
     pub(crate) fn drifted(&self) -> Vec<Name> {
         self.members.iter().filter(|member| self.has_drifted(member)).map(|member| member.node.clone()).collect()
     }
@@ -153,13 +153,13 @@ impl<'a> BaseView<'a> {
         self.record.rollout.state == RolloutState::RollingBack
     }
 
-    /// Returns true if the rollout is in its trial, so that only the first nodes may switch.
+    /// Returns true if the rollout is in its canary phase, so that only the first nodes may switch.
     pub(super) fn is_trial(&self) -> bool {
         self.record.rollout.is_in_progress()
             && matches!(self.record.rollout.phase, RolloutPhase::Trial | RolloutPhase::Held)
     }
 
-    /// Returns true if a node runs the system that it was asked to run, and if the node and its replicas are healthy.
+    /// Returns true if a node runs the system that it was told to run, and if the node and its replicas are healthy.
     pub(super) fn has_become_ready(&self, member: &Member<'_>) -> bool {
         let is_active = member.report.is_some_and(|report| report.state == SystemState::Active);
         let node = member.node.as_str();
@@ -168,8 +168,8 @@ impl<'a> BaseView<'a> {
         is_active && is_there && self.unhealthy_replica(member).is_none()
     }
 
-    /// Returns a replica on the node that is not healthy, or not for long enough. Services with a rollout that is under
-    /// way or has failed do not count, because the node is not to blame for them.
+    /// Returns a replica on the node that is not healthy, or not for long enough. Services with a rollout in progress or has failed do not
+    /// count, because the node is not to blame for them.
     pub(super) fn unhealthy_replica(&self, member: &Member<'_>) -> Option<ReplicaId> {
         let services = self.state.spec.as_deref().map(|spec| &spec.services)?;
         let mut on_it = self.state.placed.on_node(member.node.as_str());

@@ -16,7 +16,7 @@ use crate::State;
 /// The reason why an external solver's layout does not become a proposal.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LayoutError {
-    /// The state does not allow a rebalancing now.
+    /// The state does not allow a rebalance now.
     #[error(transparent)]
     Refused(#[from] SearchRejection),
     /// The problem of this state version is not the current one.
@@ -36,7 +36,7 @@ pub enum LayoutError {
 /// Returns the problem that [`super::propose`] would give its solvers. `ahead` is the time that `forecasts` covers.
 ///
 /// # Errors
-/// The state does not allow a rebalancing now.
+/// The state does not allow a rebalance now.
 pub fn export_problem(state: &State, forecasts: &Forecasts, ahead: Millis) -> Result<RebalanceProblem, SearchRejection> {
     ensure_settled(state)?;
     let (mut engine, _) = engine_with(&without_reservations(state), forecasts);
@@ -49,7 +49,7 @@ pub fn export_problem(state: &State, forecasts: &Forecasts, ahead: Millis) -> Re
 /// without its moves.
 ///
 /// # Errors
-/// The layout is stale, malformed or against the rules, or the state does not allow a rebalancing now.
+/// The layout is stale, malformed or against the rules, or the state does not allow a rebalance now.
 pub fn propose_layout(
     state: &State,
     forecasts: Forecasts,
@@ -62,7 +62,7 @@ pub fn propose_layout(
     ensure_settled(state)?;
     let state = &without_reservations(state);
     // A newer forecast would renumber the replicas. Taking the client's grants it nothing: placeholders are capped, and it may
-    // reserve any room when it starts a rebalancing.
+    // reserve any capacity when it starts a rebalance.
     let forecasts = Forecasts { expected: basis.expected, ..forecasts };
     let (mut engine, placeholders) = engine_with(state, &forecasts);
     let (problem, _) = engine.search_problem().ok_or(SearchRejection::Overflow)?;

@@ -4,7 +4,7 @@ use icefield_spec::Wait;
 use super::view::RolloutView;
 use crate::state::RolloutStep;
 
-/// The blue/green strategy: all new replicas start beside the old ones, and then take over at once.
+/// The blue/green strategy: all new replicas start alongside the old ones, and then take over at once.
 impl RolloutView<'_> {
     pub(super) fn blue_green(&self) -> Option<RolloutStep> {
         let rollout = &self.record.rollout;

@@ -11,7 +11,7 @@ const MAX_CRASHES: u32 = 3;
 const TRIED_FOR: u64 = 4;
 
 impl RolloutView<'_> {
-    /// Returns the reason for which the rollout has failed, if its replicas show a failure.
+    /// Returns the reason why the rollout has failed, if its replicas show a failure.
     pub(super) fn failure(&self) -> Option<String> {
         let own = self.own.iter().find_map(|replica| {
             let advanced = self.is_advanced(replica);
@@ -36,10 +36,10 @@ impl RolloutView<'_> {
         }
     }
 
-    /// Returns the reason for which `replica` makes the rollout fail, if it does. `advanced` is true if this rollout
-    /// started the replica, and `needs_capacity` if the rollout cannot go on without a node for it.
+    /// Returns the reason why `replica` makes the rollout fail, if it does. `advanced` is true if this rollout
+    /// started the replica, and `needs_capacity` if the rollout cannot continue without a node for it.
     fn failure_of(&self, replica: &ReplicaView<'_>, advanced: bool, needs_capacity: bool) -> Option<String> {
-        // The rollout is not to blame if the node does not answer.
+        // The rollout is not to blame if the node does not respond.
         if matches!(replica.health, ReplicaHealth::Ready | ReplicaHealth::Unknown) {
             return None;
         }
@@ -75,7 +75,7 @@ impl RolloutView<'_> {
             return None;
         }
         let Some(assignment) = replica.assignment else {
-            // The revision is not to blame for a lack of room while nodes are missing.
+            // The revision is not to blame for a lack of capacity while nodes are missing.
             let missing =
                 self.state.nodes.iter().any(|(node, record)| record.lost && self.state.declares(node.as_str()))
                     || !self.seen.health().suspects.is_empty()

@@ -27,7 +27,7 @@ impl RolloutView<'_> {
         }
     }
 
-    /// Returns the next step of the trial, in which `share` replicas get the target revision.
+    /// Returns the next step of the canary phase, in which `share` replicas get the target revision.
     fn canary(&self, share: u32) -> Option<RolloutStep> {
         let own = self.own.iter().filter(|replica| self.is_advanced(replica) || self.is_new(replica));
         let tried: Vec<&ReplicaView<'_>> =
@@ -44,7 +44,7 @@ impl RolloutView<'_> {
             (RolloutPhase::Held, Wait::Promotion) => None,
             (_, Wait::Hold(time)) if has_lasted && time.get() == 0 => Some(RolloutStep::Proceed),
             _ if has_lasted => Some(RolloutStep::Hold),
-            // Additional replicas of an earlier revision may take the room that the trial needs.
+            // Additional replicas of an earlier revision may take the capacity that the canary phase needs.
             _ => self.forward(0),
         }
     }

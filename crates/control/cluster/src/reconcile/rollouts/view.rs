@@ -23,7 +23,7 @@ pub(super) struct RolloutView<'a> {
     pub(super) name: &'a ServiceName,
     pub(super) service: &'a Service,
     pub(super) record: &'a ServiceRecord,
-    /// The service's own replicas.
+    /// The service's regular replicas.
     pub(super) own: Vec<ReplicaView<'a>>,
     /// The additional replicas that serve like them.
     pub(super) surge: Vec<ReplicaView<'a>>,
@@ -78,7 +78,7 @@ impl<'a> RolloutView<'a> {
         Some(view(healthy_for))
     }
 
-    /// Returns the number of the service's own replicas.
+    /// Returns the number of the service's regular replicas.
     pub(super) fn count(&self) -> u32 {
         u32::try_from(self.own.len()).unwrap_or(u32::MAX)
     }
@@ -97,7 +97,7 @@ impl<'a> RolloutView<'a> {
         self.is_new(replica) && replica.health == ReplicaHealth::Ready
     }
 
-    /// Returns true if the rollout lets `replica`, one of the service's own replicas, have the target revision.
+    /// Returns true if the rollout lets `replica`, one of the service's regular replicas, have the target revision.
     pub(super) fn is_advanced(&self, replica: &ReplicaView<'_>) -> bool {
         let all_at_once = self.record.rollout.from.is_none() && self.record.rollout.restart.is_none();
         all_at_once || self.record.rollout.advanced.contains(&replica.id.index)
@@ -133,7 +133,7 @@ impl<'a> RolloutView<'a> {
         if self.surge.iter().all(|replica| replica.health != ReplicaHealth::Nowhere) {
             return Some(OptionalSurge::Possible);
         }
-        // The other rollout's room may be of no use to this service, and a large cluster may never be without a rollout.
+        // The other rollout's capacity may be of no use to this service, and a large cluster may never be without a rollout.
         if self.has_passed(self.service.update.deadline) {
             return Some(OptionalSurge::NoCapacity);
         }
@@ -168,7 +168,7 @@ impl<'a> RolloutView<'a> {
         self.record.rollout.state == RolloutState::RollingBack
     }
 
-    /// Returns true if the new replicas start beside the old ones.
+    /// Returns true if the new replicas start alongside the old ones.
     pub(super) fn is_blue_green(&self) -> bool {
         let rollout = &self.record.rollout;
         let is_kind = matches!(self.service.update.kind, Strategy::BlueGreen { .. });
@@ -191,7 +191,7 @@ impl<'a> RolloutView<'a> {
         }
         match self.record.rollout.phase {
             _ if self.record.rollout.state != RolloutState::Progressing => true,
-            // A trial must succeed first, unless no replica took part in it.
+            // A canary phase must succeed first, unless no replica took part in it.
             RolloutPhase::Trial | RolloutPhase::Held => self.record.rollout.advanced.is_empty(),
             RolloutPhase::Switched => self.has_passed(self.keep()),
             RolloutPhase::Waiting => false,

@@ -47,7 +47,7 @@ impl RolloutView<'_> {
             Some(OptionalSurge::WaitsFor(other)) => {
                 Some(format!("waiting for the rollout of {other} to free capacity for a surge replica"))
             }
-            // Before its first step, room may have become free since the last placement.
+            // Before its first step, capacity may have become free since the last placement.
             Some(OptionalSurge::NoCapacity) if !rollout.advanced.is_empty() => {
                 let waits = self.awaited_replica(&[]).map(|waits| format!("; {waits}")).unwrap_or_default();
                 Some(format!("replacing replicas in place, because a surge replica fits on no node{waits}"))
@@ -56,7 +56,7 @@ impl RolloutView<'_> {
         }
     }
 
-    /// Says which replica the rollout waits for. Of the extra replicas that serve, only those in `surge` count.
+    /// Describes which replica the rollout waits for. Of the extra replicas that serve, only those in `surge` count.
     fn awaited_replica(&self, surge: &[ReplicaView<'_>]) -> Option<String> {
         let all = || self.green.iter().chain(&self.own).chain(surge);
         // A replica that is known to be down is more informative than one without a recent report.

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::{Rollout};
 
-/// The cluster's record of a base, besides its declaration. Its revisions are hashes of systems.
+/// The cluster's record of a base, besides its spec. Its revisions are hashes of systems.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BaseRecord {
     /// The system of every revision that this record mentions.
@@ -20,12 +20,12 @@ pub struct BaseRecord {
     pub previous: Option<StorePath>,
     /// The current or most recent rollout.
     pub rollout: Rollout,
-    /// The version of the state that last changed the base's declaration or rollout. Steps that were decided before it
-    /// are refused.
+    /// The version of the state that last changed the base's spec or rollout. Steps that were decided before it
+    /// are rejected.
     pub basis: StateVersion,
-    /// The version of the state that declared the present system. Bases with the same one share a rollout.
+    /// The version of the state that declared the current system. Bases with the same one share a rollout.
     pub batch: StateVersion,
-    /// The nodes that were asked to run a system.
+    /// The nodes that were told to run a system.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub nodes: BTreeMap<Name, BaseNode>,
     /// The earlier rollouts, newest last.
@@ -33,12 +33,12 @@ pub struct BaseRecord {
     pub past: VecDeque<RolloutEntry>,
 }
 
-/// A node of a base, with the system that it was asked to run.
+/// A node of a base, with the system that it was told to run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BaseNode {
     /// The system.
     pub system: StorePath,
-    /// The time when the node was asked to run it.
+    /// The time when the node was told to run it.
     pub asked: Timestamp,
     /// The time of the node's last step.
     pub since: Timestamp,
@@ -53,7 +53,7 @@ pub struct BaseNode {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SwitchProgress {
-    /// The node was asked to run the system.
+    /// The node was told to run the system.
     Requested {
         /// True if the node was drained for an earlier system.
         uncordon: bool,
@@ -106,7 +106,7 @@ impl SwitchProgress {
 }
 
 impl BaseRecord {
-    /// The number of earlier rollouts that are kept.
+    /// The number of earlier rollouts to retain.
     const MAX_PAST_ROLLOUTS: usize = 20;
 
     /// Creates the record of a base that declares a system for the first time.
@@ -130,7 +130,7 @@ impl BaseRecord {
         Revision::of(&self.target)
     }
 
-    /// Returns the systems whose rollouts have failed or were undone: no node goes back to one of these.
+    /// Returns the systems whose rollouts have failed or were undone: no node rolls back to one of these.
     pub(in crate::state) fn given_up(&self) -> BTreeSet<Revision> {
         let failed =
             |state| matches!(state, RolloutState::Failed | RolloutState::RollingBack | RolloutState::RolledBack);
@@ -139,10 +139,10 @@ impl BaseRecord {
         all.filter(|(_, state)| failed(*state)).map(|(to, _)| to).collect()
     }
 
-    /// Updates the record to the declaration `base`; `before` is the previous declaration. Returns true if a rollout
+    /// Updates the record to the spec `base`; `before` is the previous spec. Returns true if a rollout
     /// starts.
     ///
-    /// A system whose rollout has failed is tried again only if the declaration has changed.
+    /// A system whose rollout has failed is retried only if the spec has changed.
     pub(in crate::state) fn declare(&mut self, before: Option<&Base>, base: &Base, system: &StorePath, at: Timestamp) -> bool {
         let to = Revision::of(system);
         let has_failed = self.rollout.to == to

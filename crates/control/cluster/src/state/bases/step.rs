@@ -41,23 +41,23 @@ pub enum BaseStep {
         /// The reason.
         reason: String,
     },
-    /// Makes nodes that were switched by hand follow the base again, like nodes that have just joined.
+    /// Makes nodes that were switched manually follow the base again, like nodes that have just joined.
     Reclaim {
         /// The nodes.
         nodes: Vec<Name>,
     },
     /// Holds the rollout for its bake time or promotion, because the canaries are healthy.
     Hold,
-    /// Goes on with the remaining nodes.
+    /// Continues with the remaining nodes.
     Proceed,
     /// Completes the rollout: every node runs the target system and is healthy.
     Finish,
-    /// Fails the rollout. It goes back if the base declares that, and otherwise stops where it is.
+    /// Fails the rollout. It rolls back if the base declares that, and otherwise stops where it is.
     Fail {
         /// The reason.
         reason: String,
     },
-    /// Carries out a user's action.
+    /// Executes a user's action.
     Steer {
         /// The action.
         action: RolloutAction,
@@ -120,7 +120,7 @@ impl State {
         self.bases.retain(|name, _| is_managed(name));
     }
 
-    /// Forgets the system that a removed node was asked to run: the node is asked again once it has joined again.
+    /// Forgets the system that a removed node was told to run: the node is asked again once it has joined again.
     pub(in crate::state) fn forget_node_of_bases(&mut self, node: &Name) {
         for record in self.bases.values_mut() {
             record.nodes.remove(node);
@@ -139,12 +139,12 @@ impl State {
         false
     }
 
-    /// Refuses a step that was decided before the base's declaration or its rollout changed.
+    /// Rejects a step that was decided before the base's spec or its rollout changed.
     pub(in crate::state) fn check_base_basis(&self, base: &Name, seen: Option<StateVersion>) -> Result<(), Rejection> {
         check_step(self.bases.get(base).map(|record| record.basis).unwrap_or_default(), seen)
     }
 
-    /// Returns the system that a node is to run; `None` if it was never asked to run one.
+    /// Returns the system that a node is to run; `None` if it was never told to run one.
     pub(crate) fn planned_system(&self, node: &Name) -> Option<PlannedSystem> {
         let spec = self.spec.as_deref()?;
         let name = spec.fleet_node(node.as_str())?.machine.base.clone()?;
@@ -389,7 +389,7 @@ fn go_to(record: &mut BaseRecord, system: StorePath, message: String, at: Timest
     record.rollout.start_rollback(message, at);
 }
 
-/// Carries out a user's action on a rollout. Returns `None` if it changes nothing.
+/// Executes a user's action on a rollout. Returns `None` if it changes nothing.
 fn steer(
     record: &mut BaseRecord,
     base: &Base,

@@ -13,7 +13,7 @@ use crate::state::{SecretStep, TrustStep, VolumeStep};
 /// The number of entries that the state keeps. Each server's audit file has all of them.
 const MAX_ENTRIES: usize = 10_000;
 
-/// The last entries of the audit log: changes and refusals with their authors. Each entry has the hash of the one
+/// The last entries of the audit log: changes and rejections with their authors. Each entry has the hash of the one
 /// before.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Audit {

@@ -40,7 +40,7 @@ impl Author {
         self.namespaces.is_empty() || namespace.is_some_and(|namespace| self.namespaces.contains(namespace))
     }
 
-    /// Refuses what belongs to another team; `None` stands for the fleet.
+    /// Rejects what belongs to another team; `None` stands for the fleet.
     ///
     /// # Errors
     /// The author may not change the team's namespace.
@@ -55,7 +55,7 @@ impl Author {
         }
     }
 
-    /// Refuses a secret outside the author's namespaces.
+    /// Rejects a secret outside the author's namespaces.
     ///
     /// # Errors
     /// The namespaces that the author may change.
@@ -68,7 +68,7 @@ impl Author {
 }
 
 impl crate::state::State {
-    /// Like [`Author::check_team`], and refuses an environment in the place of a team: as a team, it would have no quota.
+    /// Like [`Author::check_team`], and rejects an environment in the place of a team: as a team, it would have no quota.
     ///
     /// # Errors
     /// `team` is not one of the author's teams.
@@ -82,7 +82,7 @@ impl crate::state::State {
         Err(AccessRejection::Team { author: author.who.clone(), allowed, needed: team.cloned() })
     }
 
-    /// Refuses a command about a service outside its author's namespaces.
+    /// Rejects a command about a service outside its author's namespaces.
     pub(in crate::state) fn check_namespace_of(&self, service: &ServiceName, author: &Author) -> Result<(), AccessRejection> {
         let declared = self.spec.as_ref().and_then(|spec| spec.services.get(service));
         let namespace = declared.and_then(|service| service.namespace.as_ref());
@@ -97,7 +97,7 @@ impl crate::state::State {
         })
     }
 
-    /// Refuses a session with a replica of a service, or an attempt of a job, outside its author's namespaces. Whoever may deploy
+    /// Rejects a session with a replica of a service, or an attempt of a job, outside its author's namespaces. Whoever may deploy
     /// there can see its secrets anyway.
     pub fn check_reach(&self, name: &ServiceName, author: &Author) -> Result<(), AccessRejection> {
         match self.spec.as_ref().is_some_and(|spec| spec.jobs.contains_key(name)) {
@@ -106,7 +106,7 @@ impl crate::state::State {
         }
     }
 
-    /// Refuses a command about a job outside its author's namespaces.
+    /// Rejects a command about a job outside its author's namespaces.
     pub(in crate::state) fn check_job(&self, job: &ServiceName, author: &Author) -> Result<(), AccessRejection> {
         let declared = self.spec.as_ref().and_then(|spec| spec.jobs.get(job));
         let namespace = declared.and_then(|declared| declared.namespace.as_ref());
@@ -116,14 +116,14 @@ impl crate::state::State {
         }
     }
 
-    /// Refuses a spec that changes something outside its author's namespaces.
+    /// Rejects a spec that changes something outside its author's namespaces.
     pub(in crate::state) fn check_namespaces(&self, spec: &icefield_spec::Spec, author: &Author) -> Result<(), AccessRejection> {
-        /// The number of changes that a refusal names.
+        /// The number of changes that a rejection names.
         const SHOWN: usize = 5;
         if author.namespaces.is_empty() {
             return Ok(());
         }
-        // The spec has the numbers of replicas of its file. Numbers that others have set must not count as this
+        // The spec has the replica counts of its file. Numbers that others have set must not count as this
         // author's change.
         let mut spec = spec.clone();
         self.fill_in_replicas(&mut spec);

@@ -7,7 +7,7 @@ use icefield_api::{ClusterVersion};
 
 use crate::state::{Command, Effect, Rejection, State};
 
-/// The cluster has moved on to a version that this program does not support.
+/// The cluster has moved on to a version that this binary does not support.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the cluster is at version {0}, but this icefield supports only version {supported}; upgrade this server",
@@ -71,7 +71,7 @@ impl State {
         Ok(())
     }
 
-    /// Checks that this program may continue from this state.
+    /// Checks that this binary may continue from this state.
     ///
     /// # Errors
     /// The cluster version is newer than [`ClusterVersion::SUPPORTED`], so this server would diverge from the others.

@@ -19,7 +19,7 @@ pub enum Command {
         at: Timestamp,
         /// The spec.
         spec: Box<Spec>,
-        /// The state that the spec was planned against. The command is refused if that has changed.
+        /// The state that the spec was planned against. The command is rejected if that has changed.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         expect: Option<ExpectedState>,
     },
@@ -31,7 +31,7 @@ pub enum Command {
         stack: Stack,
         /// Its services, jobs and log sinks.
         spec: Arc<Spec>,
-        /// The state that the spec was checked against. The command is refused if that has changed.
+        /// The state that the spec was checked against. The command is rejected if that has changed.
         expect: Option<ExpectedState>,
     },
     /// Takes a step of a push.
@@ -87,7 +87,7 @@ pub enum Command {
     Place {
         /// The time.
         at: Timestamp,
-        /// The version of the state that the changes were decided from. The command is refused if the spec, the nodes
+        /// The version of the state that the changes were decided from. The command is rejected if the spec, the nodes
         /// or the placement have changed since.
         seen: StateVersion,
         /// The changes.
@@ -121,7 +121,7 @@ pub enum Command {
         /// The reason.
         reason: String,
     },
-    /// Carries out an operator's action on a node.
+    /// Executes an operator's action on a node.
     Node {
         /// The time.
         at: Timestamp,
@@ -136,15 +136,15 @@ pub enum Command {
         at: Timestamp,
         /// The service.
         service: ServiceName,
-        /// The revision that the rollout leads to. The command is refused if that has changed.
+        /// The revision that the rollout targets. The command is rejected if that has changed.
         to: Revision,
-        /// The version of the state that the step was decided from. The command is refused if the service's declaration
+        /// The version of the state that the step was decided from. The command is rejected if the service's spec
         /// or its rollout has changed since.
         seen: StateVersion,
         /// The step.
         step: RolloutStep,
     },
-    /// Carries out a user's action on a service's rollout.
+    /// Executes a user's action on a service's rollout.
     Steer {
         /// The time.
         at: Timestamp,
@@ -162,7 +162,7 @@ pub enum Command {
         /// The number; `None` for the number in the file.
         replicas: Option<u32>,
     },
-    /// Sets the numbers of replicas that the leader has chosen by the load.
+    /// Sets the replica counts that the leader has chosen by the load.
     Autoscale {
         /// The time.
         at: Timestamp,
@@ -180,7 +180,7 @@ pub enum Command {
     GrantSizes {
         /// The time.
         at: Timestamp,
-        /// The version of the state in which there was room for them.
+        /// The version of the state in which there was capacity for them.
         seen: StateVersion,
         /// The sizes.
         grants: SizeGrants,
@@ -201,21 +201,21 @@ pub enum Command {
     Clocks {
         /// The time.
         at: Timestamp,
-        /// The nodes whose grades have changed; `None` for those that no longer have a source of time.
+        /// The nodes whose grades have changed; `None` for those that no longer have a time source.
         changes: std::collections::BTreeMap<Name, Option<crate::state::ClockGrade>>,
     },
-    /// Takes a step of a base's rollout, or carries out a user's action on it.
+    /// Takes a step of a base's rollout, or executes a user's action on it.
     Base {
         /// The time.
         at: Timestamp,
         /// The base.
         base: Name,
-        /// The revision of the system that the rollout leads to; `None` if it does not matter. The command is refused
+        /// The revision of the system that the rollout targets; `None` if it does not matter. The command is rejected
         /// if that has changed.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         to: Option<Revision>,
-        /// The version of the state that the step was decided from; `None` for a user's action. The command is refused
-        /// if the base's declaration or its rollout has changed since.
+        /// The version of the state that the step was decided from; `None` for a user's action. The command is rejected
+        /// if the base's spec or its rollout has changed since.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         seen: Option<StateVersion>,
         /// The step.
@@ -246,7 +246,7 @@ pub enum Command {
         /// The step.
         step: JobStep,
     },
-    /// Starts or ends a rebalancing.
+    /// Starts or ends a rebalance.
     Rebalance {
         /// The time.
         at: Timestamp,
@@ -261,7 +261,7 @@ pub enum Command {
         replica: ReplicaId,
         /// The node.
         node: Name,
-        /// The reason for which that is certain.
+        /// The reason why that is certain.
         reason: String,
     },
     /// Adds events that change nothing else.
@@ -294,14 +294,14 @@ pub enum Command {
     Condition {
         /// The time.
         at: Timestamp,
-        /// The trouble.
+        /// The condition.
         node_condition: NodeCondition,
         /// The change.
         step: NodeConditionStep,
     },
     /// Records that a receiver of alerts has got a notification.
     Notified {
-        /// The hash of the receiver's declaration.
+        /// The hash of the receiver's spec.
         receiver: Revision,
         /// The conditions that it knows as firing now.
         firing: Vec<Condition>,
@@ -313,7 +313,7 @@ pub enum Command {
         /// The step.
         step: VolumeStep,
     },
-    /// Adds an entry to the audit log for something that changes nothing else: a refusal, a backup, a node that read
+    /// Adds an entry to the audit log for something that changes nothing else: a rejection, a backup, a node that read
     /// secrets.
     Audit {
         /// The author, the operation and its outcome.
@@ -346,26 +346,26 @@ pub enum RolloutStep {
     },
     /// Holds the rollout for its bake time or promotion, because the new replicas are healthy.
     Hold,
-    /// Goes on with the remaining replicas.
+    /// Continues with the remaining replicas.
     Proceed,
     /// Switches a blue/green rollout to the new replicas, all at once.
     Switch,
     /// Completes the rollout: every replica has the new revision and is healthy.
     Finish,
-    /// Fails the rollout. It goes back if the service declares that, and otherwise stops where it is.
+    /// Fails the rollout. It rolls back if the service declares that, and otherwise stops where it is.
     Fail {
         /// The reason.
         reason: String,
     },
 }
 
-/// The start or the end of a rebalancing. The moves between both are ordinary changes of the placement.
+/// The start or the end of a rebalance. The moves between both are ordinary changes of the placement.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "step", rename_all = "kebab-case")]
 pub enum RebalanceStep {
-    /// Starts a rebalancing.
+    /// Starts a rebalance.
     Start {
-        /// The version of the state that the changes were decided from. The command is refused if the spec, the nodes
+        /// The version of the state that the changes were decided from. The command is rejected if the spec, the nodes
         /// or the placement have changed since.
         seen: StateVersion,
         /// The moves, and the placements of replicas that are on no node.
@@ -376,7 +376,7 @@ pub enum RebalanceStep {
     },
     /// Activates the planned reservations whose capacity is free, and drops the others.
     Hold {
-        /// The version of the state in which the room is free.
+        /// The version of the state in which the capacity is free.
         seen: StateVersion,
         /// The reservations.
         reservations: Vec<icefield_api::Reservation>,
@@ -401,10 +401,10 @@ pub enum Applied {
     /// The command was a no-op for everything that runs; holds the current state version. A spec can still clear a manual scale by
     /// declaring the same count.
     Unchanged(StateVersion),
-    /// The command was refused.
+    /// The command was rejected.
     Rejected(Rejection),
-    /// The command was refused, because the state that it was planned against has changed.
+    /// The command was rejected, because the state that it was planned against has changed.
     Outdated(Outdated),
-    /// The command was refused, because its request has the idempotency key of another request.
+    /// The command was rejected, because its request has the idempotency key of another request.
     KeyReused,
 }

@@ -28,7 +28,7 @@ impl State {
         };
         let before = self.before();
         let mut lasting = None;
-        // The spec must be complete before it is compared with the one in force.
+        // The spec must be complete before it is compared with the current one.
         if let Command::Apply { spec, .. } = &mut command {
             if let Err(same) = spec.with_namespaces() {
                 return Applied::Rejected(SpecRejection::DuplicateName(same.0).into());
@@ -75,7 +75,7 @@ impl State {
         applied
     }
 
-    /// Refuses a command that changes something outside its author's namespaces.
+    /// Rejects a command that changes something outside its author's namespaces.
     ///
     /// # Errors
     /// The change, and the namespaces that the author may change.

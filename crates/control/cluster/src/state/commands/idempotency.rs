@@ -59,7 +59,7 @@ impl Requests {
         self.0.is_empty()
     }
 
-    /// Returns the number of outcomes that are kept.
+    /// Returns the number of outcomes to retain.
     pub fn len(&self) -> usize {
         self.0.iter().map(|slice| slice.outcomes.len()).sum()
     }

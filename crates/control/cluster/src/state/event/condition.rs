@@ -10,7 +10,7 @@ use crate::state::specs::precondition::{span};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum NodeConditionEvent {
-    /// The machine does not answer.
+    /// The machine does not respond.
     Unreachable,
     /// The machine is reachable again.
     Reachable {
@@ -40,7 +40,7 @@ pub enum NodeConditionEvent {
 }
 
 impl NodeConditionEvent {
-    /// Describes a trouble that is recorded at `at`.
+    /// Describes a condition that is recorded at `at`.
     pub(in crate::state) fn begun(node_condition: &NodeCondition, at: Timestamp) -> Self {
         match &node_condition.kind {
             NodeConditionKind::Unreachable => Self::Unreachable,

@@ -8,7 +8,7 @@ use icefield_spec::{Name, ServiceName, Timestamp};
 use super::{EventDetails, EventRecord};
 use crate::state::{Author, State};
 
-/// The number of events that are kept.
+/// The number of events to retain.
 const MAX_EVENTS: usize = 1_000;
 
 /// The number of events of successful scheduled runs that are kept besides.

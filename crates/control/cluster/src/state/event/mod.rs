@@ -66,7 +66,7 @@ pub struct EventRecord {
 pub enum EventDetails {
     /// A spec was applied, or a service was scaled.
     Spec(SpecEvent),
-    /// A rollout or a restart started, went on or ended.
+    /// A rollout or a restart started, continued or ended.
     Rollout {
         /// The service or base.
         subject: RolloutSubject,
@@ -96,7 +96,7 @@ pub enum EventDetails {
     },
     /// Volumes have changed.
     Volume(VolumeEvent),
-    /// A rebalancing started or ended.
+    /// A rebalance started or ended.
     Rebalance(RebalanceEvent),
     /// A run of a job began, failed or ended.
     Job {
@@ -105,7 +105,7 @@ pub enum EventDetails {
         /// The event.
         event: JobEvent,
     },
-    /// A certificate, a token or the certificate authority changed.
+    /// A certificate, a token or the CA changed.
     Trust(TrustEvent),
     /// A secret or the cluster key changed.
     Secret(SecretEvent),

@@ -6,7 +6,7 @@ use icefield_spec::{Revision};
 
 use crate::state::{Effect, State};
 
-/// The conditions that each receiver of alerts knows as firing, by the hash of its declaration. With them, a new leader resolves
+/// The conditions that each receiver of alerts knows as firing, by the hash of its spec. With them, a new leader resolves
 /// the alerts of its predecessor, and does not repeat them.
 pub type Notified = BTreeMap<Revision, Arc<Vec<Condition>>>;
 

@@ -31,7 +31,7 @@ pub enum PlacementEvent {
         /// The reason; may be empty.
         reason: String,
     },
-    /// The replica was taken off its node.
+    /// The replica was removed from its node.
     Removed {
         /// The node.
         node: Name,
@@ -47,7 +47,7 @@ pub enum PlacementEvent {
     Released {
         /// The node.
         node: Name,
-        /// The reason for which that is certain.
+        /// The reason why that is certain.
         reason: String,
     },
 }

@@ -3,7 +3,7 @@ use serde::{Deserialize, Serialize};
 use crate::count::count;
 use crate::state::ReleaseCause;
 
-/// The start or the end of a rebalancing, or of its reservations.
+/// The start or the end of a rebalance, or of its reservations.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum RebalanceEvent {
@@ -30,7 +30,7 @@ pub enum RebalanceEvent {
     },
     /// Capacity was reserved for expected replicas.
     Reserved {
-        /// The number of replicas whose room was free.
+        /// The number of replicas whose capacity was free.
         held: u32,
         /// The number of replicas in the plan.
         planned: u32,

@@ -139,7 +139,7 @@ fn named(version: &RolloutTarget) -> String {
     }
 }
 
-/// Says how many replicas or nodes have a version.
+/// Describes how many replicas or nodes have a version.
 fn counted(number: u64, version: &RolloutTarget) -> String {
     match version {
         RolloutTarget::Revision(revision) => {

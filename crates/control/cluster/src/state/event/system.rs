@@ -22,9 +22,9 @@ pub enum SystemEvent {
         /// True if it was drained for the reboot, and takes replicas again.
         uncordoned: bool,
     },
-    /// The node failed after the rollout had ended, and keeps the system that it has.
+    /// The node failed after the rollout had finished, and keeps the system that it has.
     Skipped {
-        /// The reason for which it failed.
+        /// The reason why it failed.
         reason: String,
     },
     /// A user rolled the node back.

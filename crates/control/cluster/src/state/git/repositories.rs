@@ -9,13 +9,13 @@ use icefield_spec::{Bytes, StackName, PushPolicy, RepositoryName, Spec, Timestam
 
 use crate::state::{Command, Effect, GitRejection, State};
 
-/// The most pushes that wait for one repository.
+/// The maximum number of pushes that wait for one repository.
 const MAX_QUEUED_PUSHES: usize = 64;
-/// The most branches of a repository.
+/// The maximum number of branches of a repository.
 const MAX_BRANCHES: usize = 1_000;
 
 impl State {
-    /// Carries out a step of a push by the user `by`.
+    /// Executes a step of a push by the user `by`.
     pub(in crate::state) fn change_repository(
         &mut self,
         at: Timestamp,

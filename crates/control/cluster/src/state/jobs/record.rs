@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 
 /// The number of finished runs to retain.
 const HISTORY: usize = 10;
-/// The number of attempts of a run that are kept.
+/// The number of attempts of a run to retain.
 const ATTEMPTS: usize = 10;
 
-/// The cluster's record of a job, besides its declaration.
+/// The cluster's record of a job, besides its spec.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobRecord {
     /// The unit of every revision that is declared, runs or is still placed.
@@ -32,7 +32,7 @@ pub struct JobRecord {
     pub next: Option<Timestamp>,
     /// The number of runs so far.
     pub runs: u64,
-    /// The run under way.
+    /// The run in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<JobRun>,
     /// The finished runs, newest last.
@@ -67,7 +67,7 @@ impl JobRecord {
         self.succeeded == Some(self.revision)
     }
 
-    /// Returns the last run if the declared revision has failed or was cancelled in it, and no other run is under way.
+    /// Returns the last run if the declared revision has failed or was cancelled in it, and no other run is in progress.
     pub fn failure(&self) -> Option<&JobRun> {
         let last = self.history.back()?;
         if self.run.is_some() || self.is_done() {
@@ -76,7 +76,7 @@ impl JobRecord {
         (last.revision == self.revision && self.tried == Some(self.revision)).then_some(last)
     }
 
-    /// Updates the record to the declaration `job`; `before` is the previous declaration.
+    /// Updates the record to the spec `job`; `before` is the previous spec.
     pub(in crate::state) fn declare(&mut self, name: &ServiceName, before: Option<&Job>, job: &Job) {
         self.revision = job.revision();
         self.units.entry(self.revision).or_insert_with(|| planned(name, job));
@@ -122,7 +122,7 @@ impl JobRecord {
         self.runs
     }
 
-    /// Begins an attempt of the run under way.
+    /// Begins an attempt of the run in progress.
     pub(in crate::state) fn attempt(&mut self, index: ReplicaIndex, at: Timestamp) {
         let Some(run) = &mut self.run else { return };
         run.started.get_or_insert(at);
@@ -141,7 +141,7 @@ impl JobRecord {
         }
     }
 
-    /// Ends the run under way.
+    /// Ends the run in progress.
     pub(in crate::state) fn end(&mut self, outcome: RunOutcome, message: String, at: Timestamp) {
         let Some(mut run) = self.run.take() else { return };
         if outcome == RunOutcome::Succeeded {

@@ -19,7 +19,7 @@ pub enum JobStep {
     Next {
         /// The time.
         due: Timestamp,
-        /// The reason for which a run that was due is skipped; `None` if none was.
+        /// The reason why a run that was due is skipped; `None` if none was.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         skips: Option<String>,
     },
@@ -27,13 +27,13 @@ pub enum JobStep {
     Start {
         /// The cause.
         cause: RunCause,
-        /// The revision of the run. The step is refused if another one is declared by now.
+        /// The revision of the run. The step is rejected if another one is declared by now.
         revision: Revision,
         /// The time of the next scheduled run; `None` if this one was not scheduled.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         next: Option<Timestamp>,
     },
-    /// Begins an attempt of the run under way. The step is refused while a node may still run an earlier one.
+    /// Begins an attempt of the run in progress. The step is rejected while a node may still run an earlier one.
     Attempt {
         /// The number of the run.
         run: u64,
@@ -54,12 +54,12 @@ pub enum JobStep {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         message: Option<String>,
     },
-    /// Stops the run under way and its attempt, for a user.
+    /// Stops the run in progress and its attempt, for a user.
     Cancel {
         /// The number of the run.
         run: u64,
     },
-    /// Fails the run under way and ends its attempt.
+    /// Fails the run in progress and ends its attempt.
     Fail {
         /// The number of the run.
         run: u64,
@@ -182,7 +182,7 @@ impl State {
         }
     }
 
-    /// Ends the run under way together with its attempt, which placement then takes off its node.
+    /// Ends the run in progress together with its attempt, which placement then takes off its node.
     fn end_run(&mut self, at: Timestamp, name: &ServiceName, outcome: RunOutcome, reason: String) {
         let Some(record) = self.jobs.get_mut(name) else { return };
         let Some(run) = &mut record.run else { return };
@@ -212,7 +212,7 @@ impl State {
         }
     }
 
-    /// Records that a replica was taken off its node: an attempt that had not ended is lost.
+    /// Records that a replica was removed from its node: an attempt that had not ended is lost.
     pub(in crate::state) fn lose_attempt(&mut self, at: Timestamp, replica: &ReplicaId, reason: &str) {
         let name = &replica.service;
         let Some(record) = self.jobs.get_mut(name) else { return };
@@ -309,7 +309,7 @@ mod tests {
     use crate::state::sample::{Sample, name, refusal, replica, spec, time, unit};
     use crate::state::{Applied, Author, Proposal};
 
-    /// Returns a state in which the job "shop/move" has a run under way.
+    /// Returns a state in which the job "shop/move" has a run in progress.
     fn begun() -> Sample {
         let mut declared = spec(&["n1", "n2"], &[]);
         declared.jobs.insert(name("shop/move"), Job { namespace: Some(name("shop")), ..Job::new(unit("a")) });

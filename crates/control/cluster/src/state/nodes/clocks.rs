@@ -19,14 +19,14 @@ pub enum ClockGrade {
 }
 
 impl State {
-    /// Returns true if the spec declares a source of time for a node.
+    /// Returns true if the spec declares a time source for a node.
     pub(crate) fn has_time(&self, node: &Name) -> bool {
         self.spec
             .as_ref()
             .is_some_and(|spec| spec.fleet_node(node.as_str()).is_some_and(|node| spec.time_of(&node).is_some()))
     }
 
-    /// Returns the largest error of a node's clock, if the node has a source of time and its clock a bound.
+    /// Returns the largest error of a node's clock, if the node has a time source and its clock a bound.
     pub(crate) fn clock_error(&self, node: &Name) -> Option<Nanos> {
         match self.nodes.get(node)?.clock? {
             ClockGrade::Within(error) => self.has_time(node).then_some(error),
@@ -34,7 +34,7 @@ impl State {
         }
     }
 
-    /// Records the grades of clocks; `None` for nodes that no longer have a source of time.
+    /// Records the grades of clocks; `None` for nodes that no longer have a time source.
     pub(in crate::state) fn grade_clocks(&mut self, at: Timestamp, changes: BTreeMap<Name, Option<ClockGrade>>) -> Effect {
         let required: BTreeSet<Nanos> = self.spec.iter().flat_map(|spec| spec.required_clocks()).collect();
         let refused = |grade: ClockGrade| required.iter().filter(|most| ClockGrade::Within(**most) < grade).count();

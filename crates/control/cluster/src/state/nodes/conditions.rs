@@ -6,12 +6,12 @@ use serde::{Deserialize, Serialize};
 use crate::state::event::{EventDetails, NodeConditionEvent};
 use crate::state::{Effect, State};
 
-/// The troubles of machines, sorted by machine. Each machine has at most one of each kind.
+/// The conditions of machines, sorted by machine. Each machine has at most one of each kind.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct NodeConditions(Vec<NodeCondition>);
 
-/// A change of a recorded trouble.
+/// A change of a recorded condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum NodeConditionStep {
@@ -24,23 +24,23 @@ pub enum NodeConditionStep {
 }
 
 impl NodeConditions {
-    /// Sorts troubles by machine.
+    /// Sorts conditions by machine.
     pub fn new(mut node_conditions: Vec<NodeCondition>) -> Self {
         node_conditions.sort_by(|a, b| a.machine.cmp(&b.machine));
         Self(node_conditions)
     }
 
-    /// Returns true if there are no troubles.
+    /// Returns true if there are no conditions.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// Returns all troubles, sorted by machine.
+    /// Returns all conditions, sorted by machine.
     pub fn all(&self) -> &[NodeCondition] {
         &self.0
     }
 
-    /// Returns the machine's trouble of this kind.
+    /// Returns the machine's condition of this kind.
     pub fn find(&self, machine: &Identity, kind: &NodeConditionKind) -> Option<&NodeCondition> {
         self.of(machine).find(|node_condition| node_condition.kind.is_like(kind))
     }

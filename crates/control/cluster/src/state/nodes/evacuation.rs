@@ -20,12 +20,12 @@ pub struct Evacuation {
 }
 
 impl State {
-    /// Returns true if a command with these changes would be carried out.
+    /// Returns true if a command with these changes would be executed.
     pub(crate) fn allows(&self, changes: &[Change]) -> bool {
         self.check(changes).is_ok()
     }
 
-    /// Marks `node` as unreachable and carries out `changes`, which move replicas away from it.
+    /// Marks `node` as unreachable and executes `changes`, which move replicas away from it.
     pub(in crate::state) fn evacuate(
         &mut self,
         version: StateVersion,
@@ -45,7 +45,7 @@ impl State {
         Ok(Effect::Basis)
     }
 
-    /// Ends the evacuation of `node` and carries out `changes`, which move replicas back to it.
+    /// Ends the evacuation of `node` and executes `changes`, which move replicas back to it.
     pub(in crate::state) fn revert_evacuation(
         &mut self,
         version: StateVersion,

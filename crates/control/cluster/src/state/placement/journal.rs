@@ -10,17 +10,17 @@ use icefield_placement::ReplicaId;
 /// Each process has its own journal. It is not stored, and it does not count when two states are compared.
 #[derive(Debug, Clone, Default)]
 pub(in crate::state) struct Journal {
-    /// The replicas, each with the version of the state that its change led to, in rising order.
+    /// The replicas, each with the version of the state that its change led to, in ascending order.
     changes: Arc<VecDeque<(StateVersion, ReplicaId)>>,
     /// The version after which the journal has every change; `None` if it has none.
     since: Option<StateVersion>,
 }
 
-/// The number of changes that are kept. With more, reading the whole placement is cheaper.
+/// The number of changes to retain. With more, reading the whole placement is cheaper.
 const MAX_ENTRIES: usize = 10_000;
 
 impl Journal {
-    /// Adds a change of `replica` that leads to version `version` of the state.
+    /// Adds a change of `replica` that produces version `version` of the state.
     pub(in crate::state) fn add(&mut self, version: StateVersion, replica: ReplicaId) {
         self.since.get_or_insert(StateVersion::new(version.get().saturating_sub(1)));
         let changes = Arc::make_mut(&mut self.changes);

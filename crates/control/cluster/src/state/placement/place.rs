@@ -79,12 +79,12 @@ impl State {
         self.placed.put(version, replica, to, decision);
     }
 
-    /// Refuses changes that were decided before something that placement depends on changed.
+    /// Rejects changes that were decided before something that placement depends on changed.
     pub(in crate::state) fn check_basis(&self, seen: StateVersion) -> Result<(), Rejection> {
         if seen >= self.basis { Ok(()) } else { Err(Rejection::Stale { seen, basis: self.basis }) }
     }
 
-    /// Refuses changes that do not fit the state. Nothing can fail after this check.
+    /// Rejects changes that do not fit the state. Nothing can fail after this check.
     pub(in crate::state) fn check(&self, changes: &[Change]) -> Result<(), PlaceRejection> {
         let mut seen: BTreeSet<&ReplicaId> = BTreeSet::new();
         for change in changes {

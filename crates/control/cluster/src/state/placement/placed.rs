@@ -54,7 +54,7 @@ impl Placed {
         &self.placement
     }
 
-    /// Returns the node, revision and ports of `replica`; `None` if it is on no node.
+    /// Returns the node, revision and ports of `replica`; `None` if it is unplaced.
     pub fn get(&self, replica: &ReplicaId) -> Option<&Assignment> {
         self.placement.get(replica)
     }
@@ -88,7 +88,7 @@ impl Placed {
         self.journal.since(version)
     }
 
-    /// Places a replica, with a change that leads to version `version` of the state.
+    /// Places a replica, with a change that produces version `version` of the state.
     pub(in crate::state) fn put(
         &mut self,
         version: StateVersion,
@@ -110,7 +110,7 @@ impl Placed {
         }
     }
 
-    /// Takes a replica off its node, with a change that leads to version `version` of the state.
+    /// Takes a replica off its node, with a change that produces version `version` of the state.
     pub(in crate::state) fn remove(&mut self, version: StateVersion, replica: &ReplicaId) {
         self.journal.add(version, replica.clone());
         self.take_away(replica);

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::state::event::{EventBatch, EventDetails, RebalanceEvent};
 use crate::state::{Effect, PlaceRejection, RebalanceStep, Rejection, ReleaseCause, State};
 
-/// A rebalancing that is under way: moves to a better layout, a few at a time.
+/// A rebalance in progress: moves to a better layout, a few at a time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Rebalance {
     /// The time when it started.
@@ -100,8 +100,8 @@ impl State {
         }
     }
 
-    /// Ends the rebalancing early, for a `reason` or because another spec was applied. Returns false if none is
-    /// under way.
+    /// Ends the rebalance early, for a `reason` or because another spec was applied. Returns false if none is
+    /// in progress.
     pub(in crate::state) fn end_rebalance(&mut self, reason: Option<String>, events: &mut EventBatch) -> bool {
         let Some(rebalance) = self.rebalance.take() else { return false };
         let left = rebalance.left.len() as u64;

@@ -1,7 +1,7 @@
 //! Node capacity that is reserved for forecast replicas.
 //!
-//! A rebalancing *plans* reservations. When its moves have ended, the leader *holds* those whose room is free. Placement then sees the
-//! room as part of the node's reserve, until the service grows into it.
+//! A rebalance *plans* reservations. When its moves have ended, the leader *holds* those whose capacity is free. Placement then sees the
+//! capacity as part of the node's reserve, until the service grows into it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,11 +15,11 @@ use crate::state::{Effect, Rejection, State};
 /// The reservations of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Reservations {
-    /// Those that wait for the end of a rebalancing.
+    /// Those that wait for the end of a rebalance.
     pub(crate) planned: Vec<Reservation>,
     /// The active reservations, by node. No list is empty.
     pub(crate) held: BTreeMap<Name, Vec<Reservation>>,
-    /// The services that have grown into their room since the last placement.
+    /// The services that have grown into their capacity since the last placement.
     pub(crate) claimed: BTreeSet<ServiceName>,
 }
 

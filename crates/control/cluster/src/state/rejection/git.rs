@@ -2,7 +2,7 @@ use icefield_api::ErrorCode;
 use icefield_spec::{Bytes, StackName};
 use serde::{Deserialize, Serialize};
 
-/// The reason for which a repository or a followed branch is not changed.
+/// The reason why a repository or a followed branch is not changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum GitRejection {
@@ -44,7 +44,7 @@ pub enum GitRejection {
 }
 
 impl GitRejection {
-    /// Returns the kind of error that a client is told.
+    /// Returns the API error code.
     pub(super) const fn code(&self) -> ErrorCode {
         match self {
             Self::Storage { .. } => ErrorCode::TooLarge,

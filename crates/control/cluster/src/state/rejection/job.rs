@@ -2,7 +2,7 @@ use icefield_placement::ReplicaId;
 use icefield_spec::{Name, Revision, ServiceName};
 use serde::{Deserialize, Serialize};
 
-/// The reason for which a job does not start, retry or end a run.
+/// The reason why a job does not start, retry or end a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum JobRejection {
@@ -12,7 +12,7 @@ pub enum JobRejection {
         /// The job.
         job: ServiceName,
     },
-    /// Only one run can be under way.
+    /// Only one run can be in progress.
     #[error("run {run} of job {job} is still in progress")]
     InProgress {
         /// The job.
@@ -52,7 +52,7 @@ pub enum JobRejection {
         /// The job.
         job: ServiceName,
     },
-    /// The attempt has ended already.
+    /// The attempt has already finished.
     #[error("{attempt} has already finished")]
     AttemptEnded {
         /// The attempt.

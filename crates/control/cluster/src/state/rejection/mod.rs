@@ -1,4 +1,4 @@
-//! The reasons for which the state refuses a command.
+//! The reasons for which the state rejects a command.
 //!
 //! They are stored as structured data, because request outcomes are part of the replicated state: two releases that word a rejection
 //! differently must still hold the same state. `Display` gives the message, and [`Rejection::code`] the API error code.
@@ -33,7 +33,7 @@ pub use self::trust::TrustRejection;
 pub use self::not_found::{NotFound};
 pub use self::volume::VolumeRejection;
 
-/// The reason for which the state refuses a command.
+/// The reason why the state rejects a command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum Rejection {
@@ -97,7 +97,7 @@ pub enum Rejection {
 }
 
 impl Rejection {
-    /// Returns the kind of error that a client is told.
+    /// Returns the API error code.
     pub fn code(&self) -> ErrorCode {
         match self {
             Self::Access(_) => ErrorCode::Forbidden,

@@ -2,7 +2,7 @@ use icefield_placement::ReplicaId;
 use icefield_spec::{Name, Revision};
 use serde::{Deserialize, Serialize};
 
-/// The reason for which a change of the placement does not fit the state.
+/// The reason why a change of the placement does not fit the state.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum PlaceRejection {
@@ -80,10 +80,10 @@ pub enum PlaceRejection {
         /// The node.
         node: Name,
     },
-    /// Only one rebalancing can be under way.
+    /// Only one rebalance can be in progress.
     #[error("a rebalance is already in progress; wait for it or stop it first")]
     Rebalancing,
-    /// A rebalancing only moves replicas.
+    /// A rebalance only moves replicas.
     #[error("a rebalance can only move {replica}, not change it in place")]
     NotAMove {
         /// The replica.

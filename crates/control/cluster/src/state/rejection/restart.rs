@@ -2,7 +2,7 @@ use icefield_placement::ReplicaId;
 use icefield_spec::ServiceName;
 use serde::{Deserialize, Serialize};
 
-/// The reason for which a service or a replica is not restarted.
+/// The reason why a service or a replica is not restarted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum RestartRejection {
@@ -18,7 +18,7 @@ pub enum RestartRejection {
         /// The service.
         service: ServiceName,
     },
-    /// The replica is on no node.
+    /// The replica is unplaced.
     #[error("{replica} is not placed, so there is nothing to restart")]
     NotPlaced {
         /// The replica.

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::{RolloutSubject, RolloutTarget};
 
-/// The reason for which a rollout does not take a step, or is not steered.
+/// The reason why a rollout does not take a step, or is not steered.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum RolloutRejection {
@@ -19,7 +19,7 @@ pub enum RolloutRejection {
         /// The revision that the step is for.
         step: Revision,
     },
-    /// The rollout has ended.
+    /// The rollout has finished.
     #[error("the rollout of {subject} has already finished")]
     Over {
         /// The service or base.
@@ -99,7 +99,7 @@ pub enum RolloutRejection {
         /// The service or base.
         subject: RolloutSubject,
     },
-    /// A rollout that is under way cannot be retried.
+    /// A rollout in progress cannot be retried.
     #[error("the rollout of {subject} is in progress")]
     InProgress {
         /// The service or base.
@@ -125,17 +125,17 @@ pub enum RolloutRejection {
         /// The revision.
         revision: Revision,
     },
-    /// The service cannot go back to this revision, because its unit is not kept.
+    /// The service cannot roll back to this revision, because its unit is not kept.
     #[error("revision {} of {service} is not retained; {}", .revision.short(), rollback_targets(.kept))]
     NotKept {
         /// The service.
         service: ServiceName,
         /// The revision.
         revision: Revision,
-        /// The revisions that it can go back to, newest first.
+        /// The revisions that it can roll back to, newest first.
         kept: Vec<Revision>,
     },
-    /// The service or base went back to its last good version after a rollout had failed.
+    /// The service or base rolled back to its last good version after a rollout had failed.
     #[error("{subject} is already at its last good {} {}; apply another one", .current.noun(), .current.short())]
     AtLastGood {
         /// The service or base.
@@ -151,7 +151,7 @@ pub enum RolloutRejection {
         /// Its version.
         current: RolloutTarget,
     },
-    /// The version to go back to can be chosen for services only.
+    /// The version to roll back to can be chosen for services only.
     #[error("base {base} can only roll back to its last good system")]
     ChosenSystem {
         /// The base.
@@ -166,7 +166,7 @@ pub enum RolloutRejection {
 }
 
 impl RolloutRejection {
-    /// Returns the kind of error that a client is told.
+    /// Returns the API error code.
     pub(super) fn code(&self) -> ErrorCode {
         match self {
             Self::Daemon { .. } | Self::ChosenSystem { .. } | Self::RestartedBase { .. } => ErrorCode::Unsupported,
@@ -175,7 +175,7 @@ impl RolloutRejection {
     }
 }
 
-/// Lists the revisions that a service can go back to.
+/// Lists the revisions that a service can roll back to.
 fn rollback_targets(revisions: &[Revision]) -> String {
     match revisions {
         [] => "there is no revision to roll back to".into(),

@@ -3,7 +3,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::{SecretId, TruncatedList};
 
-/// The reason for which a secret or the cluster key is not changed.
+/// The reason why a secret or the cluster key is not changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum SecretRejection {

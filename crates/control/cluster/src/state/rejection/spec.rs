@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::{MissingSecret, VolumeSpecError};
 
-/// The reason for which a spec, or a service's number of replicas, is not put in force.
+/// The reason why a spec, or a service's number of replicas, is not applied.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum SpecRejection {
@@ -47,7 +47,7 @@ pub enum SpecRejection {
 }
 
 impl SpecRejection {
-    /// Returns the kind of error that a client is told.
+    /// Returns the API error code.
     pub(super) fn code(&self) -> ErrorCode {
         match self {
             Self::DuplicateName(_) => ErrorCode::InvalidSpec,

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::TruncatedList;
 
-/// The reason for which a certificate, a token or the CA is not issued, accepted or changed.
+/// The reason why a certificate, a token or the CA is not issued, accepted or changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum TrustRejection {
@@ -21,7 +21,7 @@ pub enum TrustRejection {
     /// Another CA issues certificates now.
     #[error("the signing CA has changed")]
     CaMismatch,
-    /// Only one rotation can be under way.
+    /// Only one rotation can be in progress.
     #[error("a CA rotation is in progress: {}", phase(*.0))]
     Rotating(RotationPhase),
     /// The rotation has since advanced or finished.
@@ -69,12 +69,12 @@ pub enum TrustRejection {
         /// Its number of nodes.
         count: u32,
     },
-    /// A machine asks for a name that the pool of its token does not have.
+    /// A machine requests a name that the pool of its token does not have.
     #[error("this join token is for the pool {pool}, which has no node {name}")]
     OtherPool {
         /// The pool that the token is for.
         pool: Name,
-        /// The name that the machine asks for.
+        /// The name that the machine requests.
         name: Name,
     },
     /// The join token is for machines of the other role.
@@ -154,7 +154,7 @@ pub enum TrustRejection {
 }
 
 impl TrustRejection {
-    /// Returns the kind of error that a client is told.
+    /// Returns the API error code.
     pub(super) fn code(&self) -> ErrorCode {
         match self {
             Self::UnknownJoinToken
@@ -199,7 +199,7 @@ fn phase(phase: RotationPhase) -> &'static str {
     }
 }
 
-/// Says what to do about a name that another machine has.
+/// Describes what to do about a name that another machine has.
 fn taken(identity: &Identity) -> String {
     match identity {
         Identity::Node(name) => format!(

@@ -3,7 +3,7 @@ use icefield_plan::VolumeId;
 use icefield_spec::{Name, ServiceName};
 use serde::{Deserialize, Serialize};
 
-/// The reason why a command on volumes is refused.
+/// The reason why a command on volumes is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 #[expect(missing_docs, reason = "the message of each variant describes it and its fields")]

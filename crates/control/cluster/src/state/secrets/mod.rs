@@ -49,7 +49,7 @@ pub struct Grant {
 /// One secret.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretRecord {
-    /// The newest version, and earlier ones that replicas still have or may go back to.
+    /// The newest version, and earlier ones that replicas still have or may roll back to.
     pub versions: BTreeMap<SecretVersion, Version>,
 }
 
@@ -94,7 +94,7 @@ impl Secrets {
         }
     }
 
-    /// Drops all secrets together with their key, which is lost. Version numbers go on.
+    /// Drops all secrets together with their key, which is lost. Version numbers continue.
     pub(crate) fn drop_all(&mut self) {
         *self = Self { last: self.last, ..Self::default() };
     }

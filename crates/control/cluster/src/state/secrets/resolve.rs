@@ -120,7 +120,7 @@ fn by_secret(missing: Vec<MissingSecret>) -> Vec<MissingSecret> {
 }
 
 impl State {
-    /// Refuses a whole spec whose fleet's part changes something outside its author's namespaces, as its apply would be. Unlike
+    /// Rejects a whole spec whose fleet's part changes something outside its author's namespaces, as its apply would be. Unlike
     /// [`Self::complete`], it does not reveal which secrets exist.
     ///
     /// # Errors
@@ -134,8 +134,8 @@ impl State {
         self.check_namespaces(&spec.resolve(), author)
     }
 
-    /// Completes a spec that has the numbers of replicas of its file: with the fixed ports of the services that it
-    /// uses, the numbers of replicas that users have set, and the newest version of each secret.
+    /// Completes a spec that has the replica counts of its file: with the fixed ports of the services that it
+    /// uses, the replica counts that users have set, and the newest version of each secret.
     ///
     /// If the author is restricted to `namespaces` (all if empty), services and jobs outside them keep their secret versions. So the author
     /// neither reruns another tenant's finished job because of a new secret, nor fails because another tenant's secret was force-removed.
@@ -257,7 +257,7 @@ impl State {
         self.users_of(id).into_iter().partition(|name| !keeps(name))
     }
 
-    /// Drops the versions that are neither the newest, nor in use, nor needed to go back.
+    /// Drops the versions that are neither the newest, nor in use, nor needed to roll back.
     pub(in crate::state) fn forget_versions(&mut self) {
         if self.secrets.records.values().all(|record| record.versions.len() < 2) {
             return;

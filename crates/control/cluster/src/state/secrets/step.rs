@@ -20,7 +20,7 @@ pub enum SecretStep {
     Set {
         /// The secret.
         id: SecretId,
-        /// The value. The step is refused if it is not sealed with the present cluster key.
+        /// The value. The step is rejected if it is not sealed with the current cluster key.
         sealed: Sealed,
         /// The user who sets it.
         by: String,
@@ -43,16 +43,16 @@ pub enum SecretStep {
     Grant {
         /// The server.
         server: String,
-        /// The id of the key. The step is refused if the cluster has another key by now.
+        /// The id of the key. The step is rejected if the cluster has another key by now.
         key: KeyId,
         /// The key, sealed for the server.
         grant: Grant,
     },
     /// Sets the cluster key: the first one, or another one because a server that had the old one was removed.
     Key {
-        /// The id of the old key. The step is refused if the cluster has another key by now.
+        /// The id of the old key. The step is rejected if the cluster has another key by now.
         before: Option<KeyId>,
-        /// The number of the newest version that is sealed again. The step is refused if there is a newer one.
+        /// The number of the newest version that is sealed again. The step is rejected if there is a newer one.
         last: SecretVersion,
         /// The new key.
         record: KeyRecord,
@@ -60,7 +60,7 @@ pub enum SecretStep {
         /// listed are dropped.
         #[serde(deserialize_with = "by_number")]
         sealed: BTreeMap<SecretVersion, Sealed>,
-        /// The private keys of the certificate authorities, sealed with the new key, by the fingerprints of their
+        /// The private keys of the CAs, sealed with the new key, by the fingerprints of their
         /// certificates.
         #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
         authorities: BTreeMap<Fingerprint, Sealed>,

@@ -1,4 +1,4 @@
-//! Numbers of replicas that the leader has chosen by the load.
+//! Replica counts that the leader has chosen by the load.
 //!
 //! Like those that users set, they are written into the applied spec. But they make no new version of it: they are not in its history, do
 //! not change its revision, and are no drift.

@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::{ChosenSizes, Rollout};
 
-/// The cluster's record of a service, besides its declaration.
+/// The cluster's record of a service, besides its spec.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServiceRecord {
-    /// The unit of every revision that replicas have, are to get, or may go back to.
+    /// The unit of every revision that replicas have, are to get, or may roll back to.
     pub units: BTreeMap<Revision, PlannedUnit>,
     /// The revision that replicas are to have. It differs from the declared one only after a rollback.
     pub target: Revision,
@@ -23,7 +23,7 @@ pub struct ServiceRecord {
     /// The good revisions before the previous one, newest last.
     #[serde(default, skip_serializing_if = "VecDeque::is_empty")]
     pub earlier: VecDeque<Revision>,
-    /// The indexes of the service's own replicas; `None` if they are the first ones: 0, 1, 2, …
+    /// The indexes of the service's regular replicas; `None` if they are the first ones: 0, 1, 2, …
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub own: Option<BTreeSet<ReplicaIndex>>,
     /// The replicas that were restarted since they were placed, by index. The value is the version that the last
@@ -33,7 +33,7 @@ pub struct ServiceRecord {
     /// The sizes of the replicas, once the cluster has chosen any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sizes: Option<ChosenSizes>,
-    /// The last version with a change that steps of the rollout depend on: of the declaration or the rollout itself.
+    /// The last version with a change that steps of the rollout depend on: of the spec or the rollout itself.
     pub basis: StateVersion,
     /// The current or most recent rollout.
     pub rollout: Rollout,
@@ -43,13 +43,13 @@ pub struct ServiceRecord {
 }
 
 impl ServiceRecord {
-    /// The number of earlier rollouts that are kept.
+    /// The number of earlier rollouts to retain.
     const MAX_PAST_ROLLOUTS: usize = 20;
 
     /// The number of good revisions that are kept before [`Self::previous`].
     const EARLIER: usize = 4;
 
-    /// Returns the revisions that the service can go back to, newest first.
+    /// Returns the revisions that the service can roll back to, newest first.
     pub fn rollback_targets(&self) -> Vec<Revision> {
         let all = self.good.into_iter().chain(self.previous).chain(self.earlier.iter().rev().copied());
         all.filter(|revision| *revision != self.target).collect()
@@ -114,8 +114,8 @@ impl ServiceRecord {
 
     /// Returns the revision that replica `index` is to have; `current` is the one that it has.
     ///
-    /// A replica that is on no node takes the target revision, because no running replica is stopped for that. But
-    /// during a trial, and after a rollout that failed and stopped where it was, it takes the good revision.
+    /// A replica that is unplaced takes the target revision, because no running replica is stopped for that. But
+    /// during a canary phase, and after a rollout that failed and stopped where it was, it takes the good revision.
     pub fn wanted(&self, index: ReplicaIndex, current: Option<Revision>) -> Revision {
         let advanced = || self.rollout.from.is_none() || self.rollout.advanced.contains(&index);
         let current = current.filter(|revision| self.units.contains_key(revision));
@@ -138,7 +138,7 @@ impl ServiceRecord {
         !self.rollout.is_over() && self.rollout.phase == RolloutPhase::Waiting && self.rollout.from.is_none()
     }
 
-    /// Returns the indexes of the service's own replicas in rising order; `replicas` is the declared number.
+    /// Returns the indexes of the service's regular replicas in ascending order; `replicas` is the declared number.
     pub fn own(&self, replicas: u32) -> Vec<ReplicaIndex> {
         match &self.own {
             Some(own) => own.iter().copied().collect(),
@@ -165,11 +165,11 @@ impl ServiceRecord {
         ReplicaIndex::all().filter(move |index| !self.has(*index, replicas))
     }
 
-    /// Updates the record to the declaration `service`; `before` is the previous declaration, and `placed` has the
+    /// Updates the record to the spec `service`; `before` is the previous spec, and `placed` has the
     /// revisions of the placed replicas. Returns true if a rollout starts.
     ///
-    /// A rollout starts if the unit has changed. A revision that has failed is tried again only if more than the number
-    /// of replicas has changed in the declaration. If no rollout starts, the present one goes on, and decides again
+    /// A rollout starts if the unit has changed. A revision that has failed is retried only if more than the number
+    /// of replicas has changed in the spec. If no rollout starts, the current one continues, and decides again
     /// which replicas it replaces next.
     pub(in crate::state) fn declare(
         &mut self,
@@ -206,7 +206,7 @@ impl ServiceRecord {
         }
         let target = self.target;
         self.rollout.advanced.retain(|index| placed.get(index).is_none_or(|revision| *revision == target));
-        // The nodes determine the replicas of a daemon, not its declaration.
+        // The nodes determine the replicas of a daemon, not its spec.
         if service.daemon {
             self.own = None;
             self.rollout.surge.clear();
@@ -223,7 +223,7 @@ impl ServiceRecord {
         starts
     }
 
-    /// Starts a rollout in place of the present one. Additional replicas that serve stay while they are useful; those
+    /// Starts a rollout in place of the current one. Additional replicas that serve stay while they are useful; those
     /// that discovery does not list are dropped.
     fn start(&mut self, from: Option<Revision>, to: Revision, service: &Service, at: Timestamp) {
         let mut rollout = Rollout::start(from, to, first_phase(from, service), at);
@@ -232,7 +232,7 @@ impl ServiceRecord {
         self.target = to;
     }
 
-    /// Puts the present rollout into the history, and `next` in its place.
+    /// Puts the current rollout into the history, and `next` in its place.
     fn replace_rollout(&mut self, next: Rollout, at: Timestamp) {
         self.past.push_back(self.rollout.entry(Some(at)));
         while self.past.len() > Self::MAX_PAST_ROLLOUTS {
@@ -266,8 +266,8 @@ impl ServiceRecord {
         }
     }
 
-    /// Changes the number of the service's own replicas from `before` to `now`. New replicas get none of the indexes in
-    /// `there`. During a rollout they start at its revision, except during its trial.
+    /// Changes the number of the service's regular replicas from `before` to `now`. New replicas get none of the indexes in
+    /// `there`. During a rollout they start at its revision, except during its canary phase.
     fn scale(&mut self, before: u32, now: u32, there: &BTreeSet<ReplicaIndex>, at: Timestamp) {
         if before == now && self.own.as_ref().is_none_or(|own| own.len() == now as usize) {
             return;
@@ -289,7 +289,7 @@ impl ServiceRecord {
         self.set_own(own, now);
     }
 
-    /// Sets the indexes of the service's own replicas; `replicas` is the declared number.
+    /// Sets the indexes of the service's regular replicas; `replicas` is the declared number.
     pub(in crate::state) fn set_own(&mut self, own: BTreeSet<ReplicaIndex>, replicas: u32) {
         let are_first = own.len() == replicas as usize && own.last().is_none_or(|last| last.is_among_first(replicas));
         self.own = (!are_first).then_some(own);

@@ -102,7 +102,7 @@ impl State {
         self.refresh(&nodes);
     }
 
-    /// Refuses to restart a service that is no longer declared.
+    /// Rejects to restart a service that is no longer declared.
     fn check_restart(&self, service: &ServiceName) -> Result<(), RestartRejection> {
         if !self.spec.as_ref().is_some_and(|spec| spec.services.contains_key(service)) {
             return Err(RestartRejection::Undeclared { service: service.clone() });
@@ -111,7 +111,7 @@ impl State {
     }
 }
 
-/// Refuses to restart a service whose last rollout is not over.
+/// Rejects to restart a service whose last rollout is not over.
 fn check_rollout(service: &ServiceName, record: &ServiceRecord) -> Result<(), RestartRejection> {
     let rollout = &record.rollout;
     let service = service.clone();

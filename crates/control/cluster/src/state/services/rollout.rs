@@ -68,13 +68,13 @@ impl State {
         Ok(Effect::Basis)
     }
 
-    /// Refuses a step that was decided before the service's declaration or its rollout changed.
+    /// Rejects a step that was decided before the service's spec or its rollout changed.
     pub(in crate::state) fn check_rollout_basis(&self, service: &ServiceName, seen: StateVersion) -> Result<(), Rejection> {
         check_step(self.services.get(service).map(|record| record.basis).unwrap_or_default(), Some(seen))
     }
 }
 
-/// Refuses a step that was decided from an earlier version than `basis`, which changed something that the step depends
+/// Rejects a step that was decided from an earlier version than `basis`, which changed something that the step depends
 /// on.
 pub(in crate::state) fn check_step(basis: StateVersion, seen: Option<StateVersion>) -> Result<(), Rejection> {
     match seen {
@@ -94,7 +94,7 @@ pub(in crate::state) struct RolledService<'a> {
     pub(in crate::state) service: &'a ServiceName,
     /// The service's record.
     pub(in crate::state) record: &'a mut ServiceRecord,
-    /// The service's declaration; `None` if it is no longer declared.
+    /// The service's spec; `None` if it is no longer declared.
     pub(in crate::state) declared: Option<&'a Service>,
     /// The time of the step.
     pub(in crate::state) at: Timestamp,
@@ -202,7 +202,7 @@ impl RolledService<'_> {
         Ok(RolloutEvent::Held { wait })
     }
 
-    /// Goes on with the remaining replicas after a trial.
+    /// Continues with the remaining replicas after a canary phase.
     pub(in crate::state) fn proceed(&mut self) -> RolloutEvent {
         self.record.rollout.turn(RolloutPhase::Rolling, self.at);
         RolloutEvent::Continued
@@ -247,14 +247,14 @@ impl RolledService<'_> {
         }
     }
 
-    /// Fails the rollout or the restart. A rollout goes back to the good revision if the service declares that;
+    /// Fails the rollout or the restart. A rollout rolls back to the good revision if the service declares that;
     /// `placed` has the revisions of its replicas.
     pub(in crate::state) fn fail(&mut self, placed: &BTreeMap<ReplicaIndex, Revision>, reason: String) -> RolloutEvent {
         let replicas = self.replicas();
         let at = self.at;
         let record = &mut *self.record;
         if record.rollout.restart.take().is_some() {
-            // There is nothing to go back to: the revision is the same.
+            // There is nothing to roll back to: the revision is the same.
             let before = std::mem::take(&mut record.rollout.message);
             let before = if before.is_empty() { before } else { format!("{before}; ") };
             record.rollout.fail(format!("{before}its restart failed: {reason}"), at);

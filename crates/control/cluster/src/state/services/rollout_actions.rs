@@ -8,7 +8,7 @@ use super::rollout::{revisions};
 use crate::state::{Effect, Rejection, RolloutRejection, RolloutSubject, RolloutTarget, ServiceRecord, State, NotFound};
 
 impl State {
-    /// Carries out a user's action on a service's rollout.
+    /// Executes a user's action on a service's rollout.
     pub(in crate::state) fn steer(
         &mut self,
         version: StateVersion,
@@ -67,7 +67,7 @@ impl State {
 }
 
 impl ServiceRecord {
-    /// Returns the good revision before the present one.
+    /// Returns the good revision before the current one.
     pub(crate) fn undo_target(&self) -> Option<Revision> {
         match self.rollout.outcome() {
             RolloutState::Done => self.previous,
@@ -95,7 +95,7 @@ fn retry(
     }
 }
 
-/// Goes back to the revision `to`, or to the good revision before the present one. `replicas` is the declared number of
+/// Rolls back to the revision `to`, or to the good revision before the current one. `replicas` is the declared number of
 /// replicas, and `placed` has the revisions of the placed ones.
 fn undo(
     record: &mut ServiceRecord,

@@ -21,7 +21,7 @@ pub struct Rollout {
     pub to: Revision,
     /// The state.
     pub state: RolloutState,
-    /// The phase, while the rollout is under way.
+    /// The phase, while the rollout is in progress.
     pub phase: RolloutPhase,
     /// The time when the phase began.
     pub since: Timestamp,
@@ -30,7 +30,7 @@ pub struct Rollout {
     pub paused: Option<Timestamp>,
     /// The reason for a failure or an undo; empty if there is none.
     pub message: String,
-    /// The service's own replicas that get the target revision. The others keep theirs. It is not used for the first
+    /// The service's regular replicas that get the target revision. The others keep theirs. It is not used for the first
     /// rollout, which starts all replicas at once, and it is empty when the rollout is over.
     pub advanced: BTreeSet<ReplicaIndex>,
     /// Additional replicas that serve like the service's own, so that some of those can be taken down.
@@ -50,18 +50,18 @@ pub struct Rollout {
     /// The time when it ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<Timestamp>,
-    /// The restart that is under way: the replicas keep their revision and get new processes.
+    /// The restart in progress: the replicas keep their revision and get new processes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restart: Option<Restart>,
 }
 
 impl Rollout {
-    /// Returns true if the rollout, or its way back, is under way.
+    /// Returns true if the rollout, or its rollback, is in progress.
     pub const fn is_in_progress(&self) -> bool {
         matches!(self.state, RolloutState::Progressing | RolloutState::RollingBack)
     }
 
-    /// Returns true if the rollout, or its way back, was completed: every replica has had the target revision.
+    /// Returns true if the rollout, or its rollback, was completed: every replica has had the target revision.
     pub const fn is_over(&self) -> bool {
         matches!(self.state, RolloutState::Done | RolloutState::RolledBack)
     }
@@ -140,7 +140,7 @@ impl Rollout {
         self.stepped = at;
     }
 
-    /// Starts the way back to the good revision. Additional replicas that serve stay for now.
+    /// Starts the rollback to the good revision. Additional replicas that serve stay for now.
     pub(in crate::state) fn start_rollback(&mut self, message: String, at: Timestamp) {
         self.state = RolloutState::RollingBack;
         self.message = message;

@@ -1,4 +1,4 @@
-//! Numbers of replicas that users have set without changing the file.
+//! Replica counts that users have set without changing the file.
 //!
 //! They are written into the applied spec, so that placement, rollouts, quotas, discovery and views need not know of
 //! them.
@@ -77,7 +77,7 @@ impl State {
     /// file.
     ///
     /// # Errors
-    /// The service does not exist, is a daemon, or is not scaled and so cannot go back to its file.
+    /// The service does not exist, is a daemon, or is not scaled and so cannot be reset.
     pub fn scaled_spec(&self, service: &ServiceName, replicas: Option<u32>) -> Result<Spec, Rejection> {
         let mut spec = self.spec.as_deref().cloned().ok_or(NotFound::Spec)?;
         let declared = spec.services.get_mut(service).ok_or_else(|| NotFound::Service(service.clone()))?;

@@ -20,7 +20,7 @@ use crate::state::{Effect, Rejection, ServiceRecord, State};
 pub struct ChosenSizes {
     /// The size that all replicas are to get.
     pub wanted: Size,
-    /// The last size that all replicas had. New replicas begin with it, because the wanted one may fit nowhere.
+    /// The last size that all replicas had. New replicas begin with it, because the desired one may fit nowhere.
     pub usual: Size,
     /// The replicas that were granted another size since then.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -51,7 +51,7 @@ impl ChosenSizes {
         Self { wanted: size, usual: size, granted: BTreeMap::new(), killed: None }
     }
 
-    /// True if all replicas have the wanted size.
+    /// True if all replicas have the desired size.
     pub(crate) fn is_settled(&self) -> bool {
         self.wanted == self.usual && self.granted.is_empty()
     }
@@ -64,7 +64,7 @@ impl ServiceRecord {
         unit.nearest_size(sizes.map_or(unit.size(), |sizes| *sizes.granted.get(&index).unwrap_or(&sizes.usual)))
     }
 
-    /// Returns the unit whose bounds count for the wanted size. After a rollback, that is not the declared one.
+    /// Returns the unit whose bounds count for the desired size. After a rollback, that is not the declared one.
     pub fn target_unit(&self) -> Option<&Arc<Unit>> {
         self.units.get(&self.target).map(|planned| &planned.unit)
     }
@@ -100,7 +100,7 @@ impl State {
         Some(self.services.get(&replica.service).map_or(unit.size(), |record| record.size_of(replica.index, unit)))
     }
 
-    /// Returns the placed replicas of a service that do not have the wanted size, each with its node and its unit.
+    /// Returns the placed replicas of a service that do not have the desired size, each with its node and its unit.
     pub fn waiting_for_size<'a>(
         &'a self,
         service: &'a ServiceName,
@@ -115,7 +115,7 @@ impl State {
         })
     }
 
-    /// True if a placed replica of the service does not have the wanted memory.
+    /// True if a placed replica of the service does not have the desired memory.
     pub fn waits_for_memory(&self, service: &ServiceName) -> bool {
         let Some(record) = self.services.get(service) else { return false };
         self.waiting_for_size(service)
@@ -153,7 +153,7 @@ impl State {
         effect
     }
 
-    /// Gives replicas other sizes, and restarts those that need it. A service whose replicas all have the wanted size is settled.
+    /// Gives replicas other sizes, and restarts those that need it. A service whose replicas all have the desired size is settled.
     pub(in crate::state) fn grant_sizes(
         &mut self,
         version: StateVersion,
@@ -186,7 +186,7 @@ impl State {
         Ok(Effect::Basis)
     }
 
-    /// Drops the size of a replica that is on no node any more.
+    /// Drops the size of a replica that is unplaced any more.
     pub(in crate::state) fn forget_size(&mut self, replica: &ReplicaId) {
         self.change_sizes(&replica.service, |sizes| _ = sizes.granted.remove(&replica.index));
     }
@@ -197,7 +197,7 @@ impl State {
         }
     }
 
-    /// Returns the nodes with replicas whose sizes may have changed since `before` was in force.
+    /// Returns the nodes with replicas whose sizes may have changed since `before` was applied.
     pub(in crate::state) fn nodes_with_sizes(&self, before: Option<&Spec>) -> BTreeSet<Name> {
         let services = self.spec.iter().flat_map(|spec| &spec.services).filter(|(name, service)| {
             service.unit.is_autosized()

@@ -33,7 +33,7 @@ impl State {
         Ok(Effect::Basis)
     }
 
-    /// Refuses a spec of another cluster, because most likely it is the wrong file.
+    /// Rejects a spec of another cluster, because most likely it is the wrong file.
     pub fn check_cluster(&self, spec: &Spec) -> Result<(), SpecRejection> {
         match self.spec.as_ref().map(|known| &known.cluster) {
             Some(cluster) if *cluster != spec.cluster => {

@@ -67,12 +67,12 @@ fn changed_services(before: Option<&Spec>, after: &Spec) -> Vec<ServiceName> {
     names.into_iter().collect()
 }
 
-/// The most past specs that are kept.
+/// The maximum number of past specs to retain.
 const MAX_SPECS: usize = 20;
 /// The limit for their total size as JSON, in bytes, because every snapshot contains them.
 const MAX_BYTES: u64 = 4 << 20;
 
-/// The newest past specs, oldest first, with the numbers of replicas of their files. Successive versions with the same
+/// The newest past specs, oldest first, with the replica counts of their files. Successive versions with the same
 /// file, between which services were only scaled, are kept once, under the first version.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(transparent)]

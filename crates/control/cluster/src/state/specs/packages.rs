@@ -8,7 +8,7 @@ use crate::state::{State};
 
 impl State {
     /// Returns the packages that a node may need: those of the applied spec, of kept specs, and of the revisions that services and
-    /// jobs can go back to. The objects of repositories and the manifests of closures are packages, too.
+    /// jobs can roll back to. The objects of repositories and the manifests of closures are packages, too.
     pub fn packages(&self) -> BTreeSet<&StorePath> {
         let packs = self.repositories.values().flat_map(|repository| &repository.packs).map(|pack| &pack.path);
         self.used_packages()

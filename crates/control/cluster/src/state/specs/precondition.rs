@@ -18,7 +18,7 @@ pub struct ExpectedState {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Outdated {
-    /// Another spec is in force. There is a line for each spec that was applied since.
+    /// Another spec is applied. There is a line for each spec that was applied since.
     Spec(Vec<String>),
     /// Something that placement depends on has changed, so the plan may be another one now.
     Basis,
@@ -26,7 +26,7 @@ pub enum Outdated {
 
 impl State {
     /// Compares the state with the one that `spec` was planned against; `now` is the time.
-    /// Returns `None` if the plan is up to date, and always if the spec is in force already, because it changes
+    /// Returns `None` if the plan is up to date, and always if the spec is already applied, because it changes
     /// nothing.
     pub fn outdated(&self, now: Timestamp, spec: &Spec, expected: Option<ExpectedState>) -> Option<Outdated> {
         let ExpectedState { spec: expected, basis } = expected?;
@@ -39,7 +39,7 @@ impl State {
         basis.filter(|basis| *basis != self.basis).map(|_| Outdated::Basis)
     }
 
-    /// Describes the specs that were put in force after the one with this revision, newest last.
+    /// Describes the specs that were applied after the one with this revision, newest last.
     fn applied_since(&self, now: Timestamp, revision: Option<Revision>) -> Vec<String> {
         /// The number of specs that are described.
         const MAX_LISTED: usize = 10;
@@ -71,7 +71,7 @@ fn line(now: Timestamp, entry: &HistoryEntry) -> String {
     format!("spec {} was applied {ago}{by} (version {version}): {what}", revision.short())
 }
 
-/// Says how long before `now` something happened.
+/// Describes how long before `now` something happened.
 pub fn ago(now: Timestamp, at: Timestamp) -> String {
     format!("{} ago", span(now - at))
 }

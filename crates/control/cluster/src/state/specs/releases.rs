@@ -9,12 +9,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::state::{Applied, Author, Command, SpecRejection, State};
 
-/// The most releases that are kept of one stack.
+/// The maximum number of releases that are kept of one stack.
 const MAX_RELEASES: usize = 10;
 /// The limit for the size of a stack's past specs as JSON, in bytes. The two newest are kept in any case.
 const MAX_BYTES: usize = 256 << 10;
 
-/// The last releases of each stack, the one in force first.
+/// The last releases of each stack, the current one first.
 #[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct RetainedReleases(BTreeMap<StackName, Arc<Vec<Release>>>);
@@ -25,7 +25,7 @@ impl RetainedReleases {
         self.0.is_empty()
     }
 
-    /// Returns the releases of a stack, the one in force first.
+    /// Returns the releases of a stack, the current one first.
     pub fn of(&self, name: &StackName) -> &[Release] {
         self.0.get(name).map_or(&[], |releases| releases)
     }
@@ -40,7 +40,7 @@ impl RetainedReleases {
         self.0.values().flat_map(|releases| releases.iter()).map(|release| &*release.spec)
     }
 
-    /// Adds a release, unless it is the one in force. Returns true if it is added.
+    /// Adds a release, unless it is the current one. Returns true if it is added.
     fn add(&mut self, stack: Stack, spec: Arc<Spec>, entry: HistoryEntry) -> bool {
         let Stack { name, commit, variables, withdraws } = stack;
         let releases = Arc::make_mut(self.0.entry(name).or_default());
@@ -78,7 +78,7 @@ pub(in crate::state) struct NewRelease {
 }
 
 impl State {
-    /// Returns the applied spec with `new` in the place of a part, and with the numbers of replicas of the files.
+    /// Returns the applied spec with `new` in the place of a part, and with the replica counts of the files.
     ///
     /// # Errors
     /// The part is a team's, and the fleet has not been declared yet.

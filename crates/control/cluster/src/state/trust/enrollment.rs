@@ -11,7 +11,7 @@ use crate::state::TrustRejection;
 ///
 /// A certificate of the machine is valid if it starts no earlier than the one that the machine joined with, and if it
 /// is for one of the machine's keys. When another machine joins under the same name, its certificate starts later than
-/// all earlier ones, so these become invalid. A certificate that was forged with the CA's key is refused,
+/// all earlier ones, so these become invalid. A certificate that was forged with the CA's key is rejected,
 /// because it is for another key.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Enrollment {
@@ -91,7 +91,7 @@ impl Trust {
             && !self.lacks_key(identity)
     }
 
-    /// Enrols the machine that `chain` was issued to. If another machine had the name, its certificates are revoked.
+    /// Registers the machine that `chain` was issued to. If another machine had the name, its certificates are revoked.
     pub(super) fn add_member(&mut self, chain: &Chain, facts: Option<MachineFacts>, at: Timestamp) {
         let identity = chain.identity().clone();
         let starts = chain.starts();
@@ -103,8 +103,7 @@ impl Trust {
         }
     }
 
-    /// Removes a machine and revokes all certificates that it was issued until `at`; returns false if it is not
-    /// enrolled.
+    /// Removes a machine and revokes all certificates that it was issued until `at`; returns false if it is not a member.
     pub(crate) fn remove_member(&mut self, identity: &Identity, at: Timestamp) -> bool {
         let Some(enrolment) = self.enrolled.remove(identity) else { return false };
         // A server that was off for long may have issued itself a certificate that is not recorded.

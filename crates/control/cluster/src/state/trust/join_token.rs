@@ -70,7 +70,7 @@ impl Trust {
         id: TokenId,
         record: JoinRecord,
     ) -> Result<(), TrustRejection> {
-        // An expired token is kept for another week, so that its refusal can name the reason.
+        // An expired token is kept for another week, so that its rejection can name the reason.
         self.join_tokens.retain(|_, known| known.expires + Self::MAX_JOIN_TOKEN_TTL > at);
         if self.join_tokens.contains_key(&id) {
             return Err(TrustRejection::TokenIdTaken);
@@ -85,7 +85,7 @@ impl Trust {
         Ok(())
     }
 
-    /// Enrols a machine and marks its token as used. Returns false if that had been done before for the same request.
+    /// Registers a machine and marks its token as used. Returns false if that had been done before for the same request.
     pub(super) fn join(
         &mut self,
         at: Timestamp,
@@ -130,7 +130,7 @@ impl JoinRecord {
 
     fn check(&self, request: Revision, now: Timestamp) -> Result<(), TrustRejection> {
         match &self.used {
-            // Also after the token has expired, so that a lost answer does not lock the machine out.
+            // Also after the token has expired, so that a lost response does not lock the machine out.
             _ if self.has_served(request) => Ok(()),
             Some(used) => Err(TrustRejection::JoinTokenUsed { by: used.chain.identity().clone() }),
             None if self.expires <= now => Err(TrustRejection::JoinTokenExpired),

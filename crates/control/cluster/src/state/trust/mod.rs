@@ -1,4 +1,4 @@
-//! The cluster's certificate authorities, its machines with their certificates, and the tokens of users and joining
+//! The cluster's CAs, its machines with their certificates, and the tokens of users and joining
 //! machines.
 //!
 //! The CAs' private keys are part of the state, so that every leader can issue certificates. They are sealed
@@ -39,7 +39,7 @@ pub struct Trust {
     pub mark: Option<TrustRevisions>,
     /// The CAs' certificates.
     pub bundle: Option<Bundle>,
-    /// The phase of the rotation that is under way.
+    /// The phase of the rotation in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<RotationPhase>,
     /// The earliest time for the end of the first phase.

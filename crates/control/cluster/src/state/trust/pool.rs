@@ -15,7 +15,7 @@ use crate::state::{State, TrustRejection};
 pub struct PoolGrant {
     /// The pool, and the number of machines.
     pub pool: PoolLimit,
-    /// The machines that have joined, by the hashes of their requests. One whose answer was lost gets the same name again.
+    /// The machines that have joined, by the hashes of their requests. One whose response was lost gets the same name again.
     #[serde(default, skip_serializing_if = "OrdMap::is_empty")]
     pub joined: OrdMap<Revision, Name>,
 }

@@ -18,7 +18,7 @@ impl Trust {
         }
     }
 
-    /// Returns the policy by which a server refuses the certificates of other servers: revoked ones, those for another
+    /// Returns the policy by which a server rejects the certificates of other servers: revoked ones, those for another
     /// key than the recorded one, and those of servers outside the cluster. `members` are the members of the Raft
     /// group: one that is being replaced is revoked already, but must be reachable until its successor has caught up.
     pub fn policy_of_servers(&self, members: &BTreeSet<String>) -> PeerPolicy {

@@ -53,7 +53,7 @@ impl Trust {
         Ok(())
     }
 
-    /// Returns the machines that the rotation waits for; none if no rotation is under way.
+    /// Returns the machines that the rotation waits for; none if no rotation is in progress.
     pub fn waits_for(&self) -> Vec<&Identity> {
         let (Some(phase), Some(mark)) = (self.phase, self.mark) else { return Vec::new() };
         let waits = self.enrolled.iter().filter(|(_, enrolment)| match phase {

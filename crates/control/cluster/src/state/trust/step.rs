@@ -39,7 +39,7 @@ pub enum TrustStep {
         /// The token's id.
         id: TokenId,
     },
-    /// Enrols a machine and marks its join token as used.
+    /// Registers a machine and marks its join token as used.
     Join {
         /// The token.
         token: TokenId,
@@ -51,7 +51,7 @@ pub enum TrustStep {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         facts: Option<MachineFacts>,
     },
-    /// Enrols a server that issued itself a certificate after a restore: it has the state, and so the CA.
+    /// Registers a server that issued itself a certificate after a restore: it has the state, and so the CA.
     Adopt {
         /// Its certificate.
         chain: Chain,

@@ -110,7 +110,7 @@ impl Cluster {
         self.trust().admits(chain.identity(), chain.starts(), chain.key())
     }
 
-    /// Enrols a node, and returns its certificate.
+    /// Registers a node, and returns its certificate.
     fn join(&mut self, text: &str) -> Chain {
         let token = self.join_token(JoinRole::Node, Some(text));
         let step = self.enroll(&token, text, node(text));
@@ -119,7 +119,7 @@ impl Cluster {
         chain
     }
 
-    /// Returns a machine's report that it has the present bundle, with a renewal to `next` if that is given.
+    /// Returns a machine's report that it has the current bundle, with a renewal to `next` if that is given.
     fn renewal(&self, shown: &Chain, next: Option<&Chain>) -> TrustStep {
         let renewal = next.map(|next| Renewal { shown: shown.starts(), next: next.starts(), key: next.key() });
         let identity = shown.identity().clone();

@@ -59,7 +59,7 @@ impl UserRecord {
         self.secrets.iter().any(|secret| secret.is_good(now))
     }
 
-    /// Describes the user for the API. Expired tokens are left out.
+    /// Describes the user for the API. Expired tokens are omitted.
     pub fn status(&self, name: &Name, now: Timestamp) -> UserTokenStatus {
         let good = self.secrets.iter().filter(|secret| secret.is_good(now));
         UserTokenStatus {
@@ -155,7 +155,7 @@ impl Trust {
         Ok(())
     }
 
-    /// Refuses a key of another user, because the key alone says who pushes.
+    /// Rejects a key of another user, because the key alone says who pushes.
     fn check_keys(&self, name: &Name, keys: &BTreeSet<SshKey>) -> Result<(), TrustRejection> {
         let other = self.users.iter().find(|(other, record)| *other != name && !record.ssh_keys.is_disjoint(keys));
         other.map_or(Ok(()), |(other, _)| Err(TrustRejection::SshKeyTaken(other.clone())))

@@ -20,7 +20,7 @@ pub(super) struct Takeover {
 }
 
 impl VolumeTable {
-    /// Returns the takeovers that `spec` asks for.
+    /// Returns the takeovers that `spec` requests.
     pub(super) fn takeovers(&self, spec: &Spec) -> Vec<Takeover> {
         let takeover = |(from, record): (&VolumeOwner, &VolumeRecord)| {
             let name = record.name.as_ref()?;

@@ -1,4 +1,4 @@
-//! Refuses specs under which a replica would start without the data that it has had.
+//! Rejects specs under which a replica would start without the data that it has had.
 
 use icefield_api::VolumeOwner;
 use icefield_spec::{Name, ServiceName, Spec};

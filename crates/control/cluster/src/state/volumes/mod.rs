@@ -6,7 +6,7 @@
 //! - A volume is created once. No replica starts on it before the creation is recorded, so a missing directory is never "new".
 //! - A record is never dropped while its data exists, and only a [`VolumeStep`] of an operator takes it from its owner.
 //!
-//! `attach` follows the spec and the placement, `check` refuses specs that would lose a volume, `steps` and `moves` carry out
+//! `attach` follows the spec and the placement, `check` rejects specs that would lose a volume, `steps` and `moves` execute
 //! operators' commands, and `recovery` covers the time after a restore, when the nodes may know more than this state.
 
 mod attach;

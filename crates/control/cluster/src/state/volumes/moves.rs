@@ -16,7 +16,7 @@ use super::{Usage, VolumeRecord};
 use crate::state::event::{EventBatch, EventDetails, VolumeEvent};
 use crate::state::{Effect, Rejection, State, VolumeRejection};
 
-/// The moves of volumes that are under way, by replica.
+/// The moves of volumes in progress, by replica.
 pub type VolumeMoves = BTreeMap<ReplicaId, VolumeMove>;
 
 /// A move of all attached volumes of a replica.
@@ -125,7 +125,7 @@ impl State {
         }
     }
 
-    /// Returns the move of an owner's volumes, if one is under way.
+    /// Returns the move of an owner's volumes, if one is in progress.
     pub fn move_of(&self, owner: &VolumeOwner) -> Option<&VolumeMove> {
         self.moves.get(&owner.replica()?)
     }
@@ -172,7 +172,7 @@ impl State {
         Effect::Basis
     }
 
-    /// Aborts a move. The replica goes on with its volumes where they are.
+    /// Aborts a move. The replica continues with its volumes where they are.
     pub(super) fn abort_move(
         &mut self,
         at: Timestamp,

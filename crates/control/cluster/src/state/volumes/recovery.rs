@@ -12,7 +12,7 @@ use super::VolumeProblem;
 use crate::state::event::{EventDetails, VolumeEvent};
 use crate::state::{Effect, Rejection, State, VolumeRejection};
 
-/// A recovery that is under way.
+/// A recovery in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Recovery {
     /// The time of the restore.
