@@ -32,7 +32,7 @@ fn what_has_failed_is_never_as_declared_until_it_does_well() {
     }
     let again = apply(&environment, &file);
     assert_eq!(again.code, Some(3), "{again:#?}");
-    assert!(again.stdout.contains("No change") && !again.stdout.contains("is as it declares"), "{again:#?}");
+    assert!(again.stdout.contains("No change") && !again.stdout.contains("matches the file"), "{again:#?}");
     assert!(again.stderr.contains("icefield rollout retry db"), "{again:#?}");
     let plan = environment.run(["plan".as_ref(), file.as_os_str()]);
     assert!(plan.code == Some(0) && plan.stderr.contains("db: db/0 ended 3 times"), "{plan:#?}");

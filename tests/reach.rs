@@ -167,7 +167,7 @@ fn files_and_connections_reach_replicas() {
     environment.ok(["cp", "site/index.html", "web/0:"]);
     environment.ok(["cp", "site", "web/0:pages"]);
     let reported = environment.ok(["cp", "web/0:pages", "back"]);
-    assert_eq!(reported, "2 files copied, 10B in all\n");
+    assert_eq!(reported, "2 files copied, 10B in total\n");
     assert_eq!(fs::read_to_string(environment.path("back/deep/page.html")).unwrap(), "deep");
     let absent = environment.run(["cp", "web/0:absent", "."]);
     assert!(absent.code == Some(1) && absent.stderr.contains("absent: No such file"), "{absent:#?}");

@@ -120,8 +120,8 @@ fn a_registry_that_hangs_or_lies_is_named() {
         ("absent", "the registry does not have it"),
         ("hangs", "sent nothing for 10 seconds"),
         ("endless", "sends more than"),
-        ("lies", "has the digest sha256:"),
-        (&wrong, "has the digest sha256:"),
+        ("lies", "digest mismatch: expected sha256:"),
+        (&wrong, "digest mismatch: expected sha256:"),
     ];
     for (name, reason) in cases {
         let said = refused(&environment, &format!("\"{address}/{name}\""));

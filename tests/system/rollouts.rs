@@ -188,7 +188,7 @@ fn no_call_fails_while_a_surge_or_green_replaces_what_serves() {
         assert_eq!(outcome.code, Some(0), "{outcome:#?}");
         assert_eq!(answers(&cluster), ["v2"]);
         let undone = environment.ok(["rollout", "undo", "web"]);
-        assert!(undone.contains("web is back"), "{undone}");
+        assert!(undone.contains("web is rolled back"), "{undone}");
         cluster.until("it is back", |status| rollout(status)["state"] == "rolled-back" && all_healthy(status));
         assert_eq!(answers(&cluster), ["v1"]);
         caller.end();
@@ -264,7 +264,7 @@ fn an_undo_goes_as_far_back_as_asked() {
     let history = environment.json(["rollout", "history", "web", "--json"]);
     assert_eq!(history["kept"].as_array().unwrap().len(), 2, "{history}");
     let undone = environment.ok(["rollout", "undo", "web", "--to", &first[..10]]);
-    assert!(undone.contains("web is back"), "{undone}");
+    assert!(undone.contains("web is rolled back"), "{undone}");
     cluster.until("it is back", |status| rollout(status)["state"] == "rolled-back" && all_healthy(status));
     assert_eq!(answers(&cluster), ["v1"]);
     cluster.stop();

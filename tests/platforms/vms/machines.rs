@@ -239,7 +239,7 @@ fn machines_join_by_credentials_and_are_installed_and_upgraded_by_ssh() {
     computer.shell(1, "test ! -e /usr/local/bin/icefield");
     install(1, &["--new-cluster", "--yes"]);
     install(2, &["--yes"]);
-    assert!(install(2, &[]).contains("is a node already"));
+    assert!(install(2, &[]).contains("is already a node"));
     assert_eq!(
         computer.shell(
             1,

@@ -61,7 +61,7 @@ fn apply_builds_a_system_and_rolls_it_out_through_the_clusters_cache() {
 
     declare(&cluster, r#"htop = package "htop-3.4"; failure = package "failure";"#);
     let failed = environment.run(["apply", "shop", "--yes"]);
-    assert!(failed.code != Some(0) && !failed.stdout.contains("as declared"), "{failed:#?}");
+    assert!(failed.code != Some(0) && !failed.stdout.contains("rollout complete"), "{failed:#?}");
     assert_eq!(installed(), ["htop-3.3"; 2]);
 
     declare(&cluster, r#"htop = package "htop-3.4";"#);

@@ -128,6 +128,6 @@ mod tests {
         assert!(listed(&[None]).contains("forever"));
         assert!(listed(&[]).contains("expired"));
         assert!(token_end(day(100) + Millis::new(1), day(100)).contains("expires within an hour"));
-        assert!(token_end(day(100) + Millis::new(7_200_000), day(100)).contains("ends in 2 hours"));
+        assert!(token_end(day(100) + Millis::new(7_200_000), day(100)).contains("expires in 2 hours"));
     }
 }

@@ -204,7 +204,7 @@ struct Offers(Mutex<BTreeMap<&'static str, (String, Instant, u32)>>);
 
 impl Offers {
     /// Counts an offer. An Envoy that refuses one asks again at once and gives no reason, so repetitions are slowed down and reported.
-    async fn stage_updates(&self, kind: &'static str, version: &str) {
+    async fn throttle(&self, kind: &'static str, version: &str) {
         let count = {
             let mut all = self.0.lock();
             let last = all.get(kind).filter(|(last, at, _)| last == version && at.elapsed() < 2 * ROUTE_POLL_INTERVAL);
@@ -250,7 +250,7 @@ async fn discover(
             if version != request.version_info {
                 // Endpoints are asked for service by service, and are never refused.
                 if key == "name" {
-                    offers.stage_updates(message, &version).await;
+                    offers.throttle(message, &version).await;
                 }
                 resources.iter_mut().for_each(|one| one["@type"] = type_url.as_str().into());
                 return Some(json!({"version_info": version, "type_url": type_url, "resources": resources}));
