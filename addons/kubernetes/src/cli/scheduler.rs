@@ -10,13 +10,13 @@ use crate::install::{self, Location, NAMESPACE};
 use crate::manifests::yaml;
 use crate::{Kubernetes, controller};
 
-/// Has Icefield place the pods of a Kubernetes cluster
+/// Schedules the pods of a Kubernetes cluster with Icefield
 ///
 /// The Icefield scheduler is a controller. It chooses the nodes of new pods, and the scheduler of Kubernetes checks and binds them. It also
 /// takes the steps of canary and blue/green updates. While it is away, pods are scheduled as usual.
 #[derive(Debug, Args)]
 pub(crate) struct SchedulerArgs {
-    /// The context of the kubeconfig, if not its current one
+    /// The kubeconfig context [default: the current one]
     #[arg(long, value_name = "NAME", global = true)]
     context: Option<String>,
     #[command(subcommand)]
@@ -30,22 +30,22 @@ enum SchedulerCommand {
         /// An image whose entry point is icefield-kubernetes
         #[arg(long, required_unless_present = "address", conflicts_with = "address")]
         image: Option<String>,
-        /// Make no pods; the API server reaches your own `icefield kubernetes scheduler run` here
+        /// Create no pods; the API server calls your own `icefield kubernetes scheduler run` at this address
         #[arg(long, value_name = "HOST:PORT", value_parser = address)]
         address: Option<Location>,
-        /// Print the objects instead. They contain the key of the webhook
+        /// Print the manifests instead. They contain the webhook's private key
         #[arg(long)]
         print: bool,
     },
     /// Removes the Icefield scheduler, and frees the pods that wait for it
     Uninstall,
-    /// Runs one instance, until it gets a signal
+    /// Runs one controller instance in the foreground
     Run {
-        /// The address for the webhook and for /metrics, by HTTPS
+        /// The HTTPS listen address for the webhook and /metrics
         #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0:8443")]
         listen: SocketAddr,
     },
-    /// Keeps the grade of this machine's clock as a label of its node, until it gets a signal
+    /// Keeps a node label up to date with this machine's clock grade
     ///
     /// Run it on each node with chrony. Pods that require a clock go only to nodes whose label is good enough.
     Clock {

@@ -19,7 +19,7 @@ pub struct SourceArgs {
     /// A .star file, a directory with icefield.star, or a spec as JSON (`icefield check --json` prints one).
     #[arg(value_name = "FILE", default_value = ".")]
     pub file: PathBuf,
-    /// Set the value that var("NAME") has in the file; may be given several times.
+    /// Set var("NAME") in the file; may be repeated.
     #[arg(short = 'D', long = "define", value_name = "NAME=VALUE")]
     pub define: Vec<String>,
 }
@@ -44,8 +44,8 @@ pub struct JsonArgs {
 /// The option to accept a possibly outdated response.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct StaleArgs {
-    /// Accept the response of a single server, even if most servers are down. It may be out of date, and says how old it is.
-    /// Without this option, the response includes every change that was acknowledged before.
+    /// Allow a stale read from a single server, which works without quorum and reports its age. By default, reads are linearizable: they
+    /// include every acknowledged change.
     #[arg(long)]
     pub(crate) stale: bool,
 }

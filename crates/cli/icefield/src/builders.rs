@@ -10,7 +10,7 @@ use crate::connect;
 /// The option that selects nodes of the cluster to build on.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct BuildersArgs {
-    /// Build on the nodes of the cluster that have this label: like `--builder ssh-ng://ADDRESS` for each of them that is ready
+    /// Build on the ready cluster nodes with this label, as if each were passed as `--builder ssh-ng://ADDRESS`
     #[arg(long, value_name = "LABEL=VALUE", value_parser = label)]
     builders: Option<(String, String)>,
 }

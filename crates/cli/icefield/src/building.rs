@@ -30,30 +30,30 @@ pub(crate) struct BuildOptions {
     /// file, or else nixos-26.05]
     #[arg(long, env = "ICEFIELD_NIXPKGS", value_name = "REFERENCE")]
     nixpkgs: Option<String>,
-    /// Put this program into systems and images instead of the running one. It must run on the machines; that of ./dist is static
+    /// The icefield binary to put into systems and images, instead of the running one. It must run on the target machines; ./dist builds a
+    /// static one
     #[arg(long, env = "ICEFIELD_PROGRAM", value_name = "FILE")]
     program: Option<PathBuf>,
-    /// Build on this machine instead of the local one, written as for `nix --builders` (ssh-ng://node-1); may be given several
-    /// times
+    /// A remote builder, in the syntax of `nix --builders` (ssh-ng://node-1); may be repeated
     #[arg(long, value_name = "MACHINE")]
     builder: Vec<String>,
     /// Copy the results to this store instead of the cluster's own cache (https://…, file://…, ssh-ng://…)
     #[arg(long, env = "ICEFIELD_CACHE", value_name = "URL")]
     pub(crate) cache: Option<String>,
-    /// Sign the results with the secret key in this file (`nix key generate-secret` makes one)
+    /// Sign the results with the secret key in this file (see `nix key generate-secret`)
     #[arg(long, env = "ICEFIELD_CACHE_KEY", value_name = "FILE")]
     pub(crate) key: Option<PathBuf>,
     /// Let Nix expressions read everything that you can read, including the environment, and not only the file's directory; use it
     /// only for files that you trust
     #[arg(long)]
     impure: bool,
-    /// The longest time that one build may take
+    /// The timeout for each build
     #[arg(long, value_name = "TIME", default_value = "1h")]
     pub(crate) build_timeout: Millis,
     /// Show the full output of Nix and of the builds
     #[arg(long)]
     pub(crate) logs: bool,
-    /// Pull public images from this registry instead of their own, under the same paths
+    /// Pull public images through this registry mirror
     #[arg(long, env = "ICEFIELD_REGISTRY_MIRROR", value_name = "URL")]
     registry_mirror: Option<String>,
     /// The cluster that has the logins for registries.
@@ -76,10 +76,10 @@ pub(crate) struct BuildOptions {
 /// The options for the Nix program and its store.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct NixArgs {
-    /// The Nix program, if not the one in PATH
+    /// The Nix executable [default: nix in PATH]
     #[arg(long, env = "ICEFIELD_NIX", value_name = "PROGRAM", default_value = "nix")]
     nix: OsString,
-    /// The Nix store, if not the machine's own, written as for `nix --store`
+    /// An alternative Nix store, in the syntax of `nix --store`
     #[arg(long, env = "ICEFIELD_NIX_STORE", value_name = "URL")]
     nix_store: Option<String>,
 }

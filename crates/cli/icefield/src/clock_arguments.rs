@@ -8,7 +8,7 @@ use icefield_emit::CHRONY_SOCKET;
 /// The way to the chrony of this machine.
 #[derive(Debug, Args)]
 pub struct ChronyArgs {
-    /// The address at which chrony tells the error of this machine's clock
+    /// The address of chronyd's command port, used to read the clock error
     #[arg(long, env = "ICEFIELD_CHRONY", value_name = "ADDRESS:PORT", default_value = CHRONY_ADDRESS, help_heading = "Clock")]
     pub chrony: SocketAddr,
 }
@@ -18,10 +18,10 @@ pub struct ChronyArgs {
 pub(crate) struct ClockArgs {
     #[command(flatten)]
     chrony: ChronyArgs,
-    /// The socket at which chrony takes the time that the agent reads from a receiver
+    /// The chrony socket to which the agent sends samples from a time receiver
     #[arg(long, env = "ICEFIELD_CHRONY_SOCKET", value_name = "PATH", default_value = CHRONY_SOCKET, help_heading = "Clock")]
     chrony_socket: PathBuf,
-    /// Publish the error bound in this file, for the clients of ClockBound
+    /// Publish the clock error bound in this file, for ClockBound clients
     #[arg(long, env = "ICEFIELD_CLOCKBOUND", value_name = "PATH", default_value = SEGMENT_PATH, help_heading = "Clock")]
     clockbound: PathBuf,
 }

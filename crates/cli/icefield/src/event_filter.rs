@@ -8,17 +8,16 @@ use crate::time_argument::TimeArgument;
 /// A filter for events that meet all of these conditions.
 #[derive(Debug, Clone, Default, Args)]
 pub(crate) struct EventFilter {
-    /// Only what happened to these: a service, a job, a node, a server, or a replica like web/3
+    /// Only events about these: a service, a job, a node, a server, or a replica like web/3
     #[arg(value_name = "SUBJECT")]
     subjects: Vec<String>,
     /// Only events of this kind; may be given several times
     #[arg(long, value_name = "KIND", value_parser = kinds())]
     kind: Vec<EventKind>,
-    /// Only what this person or machine has asked for
+    /// Only events caused by this user or machine
     #[arg(long, value_name = "NAME")]
     by: Option<String>,
-    /// Only what happened since this time: a duration ago (2h), or a time by this machine's clock (18:30, 2026-12-24,
-    /// "2026-12-24 18:30")
+    /// Only events since this time: relative (2h), or in local time (18:30, 2026-12-24, "2026-12-24 18:30")
     #[arg(long, value_name = "TIME")]
     since: Option<TimeArgument>,
 }

@@ -16,7 +16,7 @@ pub(crate) struct GuestArgs {
     /// The initrd for that kernel, unless it has the drivers for virtio and ext4 built in
     #[arg(long, env = "ICEFIELD_GUEST_INITRD", value_name = "FILE", requires = "guest_kernel")]
     guest_initrd: Option<PathBuf>,
-    /// Have QEMU emulate guests though this machine has KVM
+    /// Use QEMU emulation even if KVM is available
     #[arg(long, env = "ICEFIELD_NO_KVM", value_parser = FalseyValueParser::new())]
     no_kvm: bool,
 }

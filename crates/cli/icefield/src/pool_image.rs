@@ -26,8 +26,7 @@ use crate::token_argument::token_or_file;
 pub(crate) struct ImageOptions {
     #[command(flatten)]
     pub(crate) build: BuildOptions,
-    /// Take an image of a root file system from --cache if this key has signed it (NAME:BASE64), besides that of --key; may be
-    /// given several times
+    /// Trust root file system images from --cache that are signed by this key (NAME:BASE64), in addition to --key; may be repeated
     #[arg(long, value_name = "KEY", value_parser = public_key, requires = "cache")]
     trusted_key: Vec<PublicKey>,
 }

@@ -29,10 +29,10 @@ pub(crate) struct DesiredSpecArgs {
     /// present values
     #[arg(long, value_name = "N", conflicts_with_all = ["file", "define"])]
     pub(crate) version: Option<StateVersion>,
-    /// Change only this service or job to what the file declares, and leave everything else as it is; may be given several times
+    /// Apply only this service or job, and leave everything else unchanged; may be repeated
     #[arg(long, value_name = "SERVICE", conflicts_with_all = ["version", "stack"])]
     pub(crate) only: Vec<ServiceName>,
-    /// Take over the services and jobs that another stack has under the same names. They go on running
+    /// Adopt services and jobs of the same name from another stack. They keep running
     #[arg(long)]
     take_over: bool,
     #[command(flatten)]

@@ -23,21 +23,19 @@ use crate::system_changes::system_changes;
 use crate::wanted::DesiredSpecArgs;
 use crate::{connect, output, packages, render};
 
-/// Changes the cluster to what a file declares
+/// Applies a file to the cluster, and waits for the rollout
 ///
-/// Shows what would change, asks, applies, and follows: a line for each service says what it waits for and since when. The exit
-/// code is 0 when every replica is as declared and healthy; 3 when a rollout has failed or was rolled back; 4 when --timeout is
-/// over or a rollout waits for a person (`icefield rollout promote`, `resume`). Ctrl-C while following leaves the cluster at
-/// work and exits with 130; `icefield rollout status` shows the progress.
+/// Shows the plan, asks for confirmation, applies it, and reports each service's progress. Exit codes: 0 when every replica is up to date
+/// and healthy; 3 when a rollout failed or was rolled back; 4 when --timeout expires or a rollout needs manual approval (`icefield rollout
+/// promote`, `resume`). Ctrl-C stops waiting and exits with 130; the rollout continues, and `icefield rollout status` shows its progress.
 ///
-/// FILE may be a plan that `icefield plan --out` wrote. If it would do anything else by now than what it showed, nothing is
-/// changed, and the error says what has happened since.
+/// FILE may be a plan saved by `icefield plan --out`. If the plan is stale, nothing is changed, and the error says what happened since.
 #[derive(Debug, Args)]
 pub(crate) struct ApplyArgs {
     #[command(flatten)]
     wanted: DesiredSpecArgs,
-    /// Do not ask. The apply is then refused only if another spec was applied since the plan was made, and not if nodes
-    /// were lost or replicas were moved meanwhile
+    /// Skip the confirmation prompt. The apply is then rejected only if another spec was applied since planning, not if nodes were lost or
+    /// replicas moved
     #[arg(short, long)]
     yes: bool,
     /// Go on even if some replicas fit nowhere

@@ -15,18 +15,17 @@ use crate::paint::style;
 use crate::render::{count, size};
 use crate::source::Source;
 
-/// Builds with Nix what a file needs, once for all nodes
+/// Builds a file's Nix outputs, once for all nodes
 ///
-/// It builds every base, service and job. Nothing is evaluated again if it was built from the same input before. `apply` and `plan`
-/// build by themselves. This command needs no cluster, and makes the results available to others: in a
-/// cache, or as a spec with all store paths (--out), which needs no further builds.
+/// Builds every base, service and job. Results with unchanged inputs are not evaluated again. `apply` and `plan` build automatically; this
+/// command needs no cluster, and publishes the results to a binary cache, or as a spec with all store paths (--out).
 #[derive(Debug, Args)]
 pub(crate) struct BuildArgs {
     #[command(flatten)]
     source: SourceArgs,
     #[command(flatten)]
     json: JsonArgs,
-    /// Leave out bases
+    /// Skip bases
     #[arg(long)]
     no_bases: bool,
     /// Only evaluate, and print the derivations

@@ -7,7 +7,7 @@ use crate::paint::style;
 use crate::render::count;
 use crate::source::{Evaluated, Source};
 
-/// Checks a file for errors, and says what it declares
+/// Validates a file, and summarizes what it declares
 ///
 /// Needs no cluster, and changes nothing.
 #[derive(Debug, Args)]

@@ -27,9 +27,9 @@ use crate::source::{Evaluated, Source};
 
 /// Writes files for nodes, clouds, Kubernetes, Nomad or monitoring
 ///
-/// Nodes get files for NixOS or for any Linux with systemd. Evaluates FILE and places its replicas on the machines that it
-/// declares; no cluster is needed. Equal input gives equal files, byte for byte. Files of an earlier run that are no longer
-/// needed are removed; nothing else in the directory is touched.
+/// Node configs are written for NixOS or for any Linux with systemd. Evaluates FILE and schedules its replicas on the machines that it
+/// declares; no cluster is needed. The output is reproducible. Obsolete files from an earlier run are removed; nothing else in the
+/// directory is touched.
 #[derive(Debug, Args)]
 pub(crate) struct CompileArgs {
     #[command(flatten)]
@@ -43,10 +43,10 @@ pub(crate) struct CompileArgs {
     /// Write the other replicas even if some fit nowhere
     #[arg(long)]
     allow_unplaced: bool,
-    /// The release of Kubernetes to write for
+    /// The target Kubernetes version
     #[arg(long, value_name = "VERSION", default_value = "1.34", help_heading = "Other platforms")]
     kubernetes_version: String,
-    /// The namespace of Kubernetes for services without one [default: the cluster's name]
+    /// The Kubernetes namespace for services without one [default: the cluster's name]
     #[arg(long, value_name = "NAME", help_heading = "Other platforms")]
     namespace: Option<Name>,
     #[command(flatten)]

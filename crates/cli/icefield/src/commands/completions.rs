@@ -4,7 +4,7 @@ use clap_complete::Shell;
 use crate::command_error::CommandError;
 use crate::output;
 
-/// Prints a script that completes commands in your shell
+/// Prints a shell completion script
 ///
 /// For example: icefield completions bash > /etc/bash_completion.d/icefield
 #[derive(Debug, Args)]

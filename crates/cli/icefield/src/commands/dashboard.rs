@@ -9,13 +9,13 @@ use crate::args::ClusterArgs;
 use crate::command_error::CommandError;
 use crate::{connect, output};
 
-/// Prints the address of the dashboard, with your login
+/// Prints a login URL for the web dashboard
 ///
-/// Every server has the dashboard, but no browser knows the cluster's own certificates. So for a cluster elsewhere, this serves it
-/// on a port of this machine, with your login, until Ctrl-C.
+/// Every server hosts the dashboard, but browsers do not trust the cluster's CA. For a remote cluster, this command therefore proxies it on
+/// a local port with your credentials, until Ctrl-C.
 #[derive(Debug, Args)]
 pub(crate) struct DashboardArgs {
-    /// The port on this machine; a free one by default
+    /// The local port [default: a free one]
     #[arg(long, default_value_t = 0, hide_default_value = true)]
     port: u16,
 }

@@ -10,39 +10,38 @@ use crate::command_error::CommandError;
 use crate::dev::{self, DevGit, DevSecrets, Options, Registry};
 use crate::source::Source;
 
-/// Runs a whole cluster on this machine, to try things out
+/// Runs a local development cluster
 ///
-/// Starts servers, an agent for each declared node, and what FILE declares. FILE is applied again whenever it changes. Ctrl-C
-/// ends everything. In a second terminal `icefield status`, `plan`, `apply`, `explain`, `logs` and `events` find the cluster by
-/// themselves.
+/// Starts servers and an agent for each declared node, and applies FILE whenever it changes. Ctrl-C stops everything. In a second terminal,
+/// `icefield status`, `plan`, `apply`, `explain`, `logs` and `events` find the cluster automatically.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct DevArgs {
     #[command(flatten)]
     source: SourceArgs,
-    /// Keep the cluster's state in this directory; the next start with the same directory continues from it
+    /// Persist the cluster's state in this directory across restarts
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     /// Start agents for only N of the declared nodes, some of every kind
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     sample: Option<u32>,
-    /// Set a secret that FILE names: NAME=VALUE, or NAMESPACE/NAME=VALUE. Other programs on this machine may see the value. A
-    /// secret that nobody sets gets a random one
+    /// Set a secret that FILE uses: NAME=VALUE, or NAMESPACE/NAME=VALUE. The value is visible to other local processes. Unset secrets get
+    /// random values
     #[arg(long, value_name = "NAME=VALUE")]
     secret: Vec<String>,
     /// The number of servers: one or three
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = servers)]
     servers: u8,
-    /// Take `git push`, and print the remote to add. Without FILE, the cluster has two nodes and no services
+    /// Accept `git push`, and print the remote to add. Without FILE, the cluster has two nodes and no services
     #[arg(long)]
     push: bool,
     /// With --push: the file with your public SSH key; by default those in ~/.ssh
     #[arg(long, value_name = "FILE", requires = "push")]
     ssh_key: Vec<PathBuf>,
-    /// Return once everything is healthy; the cluster goes on in the background
+    /// Return once everything is healthy, and keep the cluster running in the background
     #[arg(long, help_heading = "Running in the background")]
     detach: bool,
-    /// With --detach: the longest time in which everything may become healthy
+    /// With --detach: the timeout for everything to become healthy
     #[arg(long, value_name = "TIME", default_value = "60s", help_heading = "Running in the background")]
     timeout: Millis,
     /// Stop the cluster that runs in the background (the one in --data, if that is given)
@@ -53,7 +52,7 @@ pub(crate) struct DevArgs {
     /// This is the background process of --detach
     #[arg(long, hide = true)]
     background: bool,
-    /// Remove the data directory when the cluster ends
+    /// Remove the data directory when the cluster stops
     #[arg(long, hide = true)]
     temporary: bool,
     #[command(subcommand)]
@@ -62,11 +61,11 @@ pub(crate) struct DevArgs {
 
 #[derive(Debug, Subcommand)]
 enum DevCommand {
-    /// Cuts a node's power: its agent and its replicas die at once
+    /// Simulates a power failure: kills a node's agent and replicas
     KillNode(DevNodeArgs),
-    /// Gives a node its power back, and starts its agent
+    /// Starts a node again after kill-node
     StartNode(DevNodeArgs),
-    /// Prints the cluster's token, for other programs that use the API
+    /// Prints the cluster's API token
     ///
     ///   curl -H "Authorization: Bearer $(icefield dev token)" http://127.0.0.1:PORT/v1/status
     #[command(verbatim_doc_comment)]

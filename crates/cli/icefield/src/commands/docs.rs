@@ -6,7 +6,7 @@ use crate::args::JsonArgs;
 use crate::command_error::CommandError;
 use crate::{output, render};
 
-/// Explains the functions that a .star file can use
+/// Shows the reference for the functions of a .star file
 ///
 /// Lists all functions, or explains one in full.
 #[derive(Debug, Args)]
@@ -17,7 +17,7 @@ pub(crate) struct DocsArgs {
     /// Print the descriptions of all functions as Markdown
     #[arg(long, conflicts_with_all = ["function", "json"])]
     markdown: bool,
-    /// Print a stub file for Python editors, which then complete and explain the functions
+    /// Print a Python stub file, for completion and hover in editors
     #[arg(long, conflicts_with_all = ["function", "json", "markdown"])]
     stubs: bool,
     /// Print the reference of all commands as Markdown

@@ -8,11 +8,11 @@ use crate::event_filter::EventFilter;
 use crate::outage::Outage;
 use crate::{connect, output, render};
 
-/// Lists what happened: changes, failures, moved replicas
+/// Lists cluster events: changes, failures, moved replicas
 ///
-/// Oldest first: applies, placements with their reasons, failures, nodes lost and returned, and notes. The cluster keeps the
-/// last thousand events; successful runs of scheduled jobs are kept apart, so that they push out no others. `icefield events
-/// web --since 2h` shows what happened to web in the last two hours.
+/// Oldest first: applies, placements with their reasons, failures, lost and recovered nodes, and notes. The cluster retains the last
+/// thousand events; successful runs of scheduled jobs are retained separately, so that they do not displace others. Example: `icefield
+/// events web --since 2h`.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct EventsArgs {
@@ -34,7 +34,7 @@ pub(crate) struct EventsArgs {
 
 #[derive(Debug, Subcommand)]
 enum EventsCommand {
-    /// Adds a note of your own to the events, as a mark to find again
+    /// Adds an annotation to the event log
     Add {
         /// One line of at most 1 KiB
         text: String,

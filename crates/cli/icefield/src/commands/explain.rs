@@ -10,10 +10,10 @@ use crate::commands::status::unknown_service;
 use crate::platform::{Delegation, OnArgs, Task};
 use crate::{connect, output, render};
 
-/// Explains why replicas run where they do, or fit nowhere
+/// Explains scheduling decisions and unschedulable replicas
 ///
-/// For each replica of SERVICE: why it was put there, how its node's score adds up, and the next best nodes. For a replica that
-/// fits nowhere: the rules that exclude the nodes, and what would help.
+/// For each replica of SERVICE, shows why it was placed on its node, the score breakdown, and the next best nodes. For an unschedulable
+/// replica, shows the constraints that exclude the nodes, and possible fixes.
 #[derive(Debug, Args)]
 pub(crate) struct ExplainArgs {
     /// A service, or one replica of it: web or web/3, or shop/web in the namespace shop

@@ -14,10 +14,10 @@ use crate::source::variables;
 use crate::ssh_keys::{read_ssh_keys, read_text};
 use crate::{connect, output, render};
 
-/// Has the cluster follow a branch of a repository elsewhere
+/// Syncs a stack from a branch of a remote git repository
 ///
-/// The cluster fetches the branch, applies each new commit with your rights, and undoes or reports changes by other means. The
-/// command waits for the first round. Without a URL, it lists what is followed. At least one server must run `icefield git serve`.
+/// The cluster polls the branch, applies each new commit with your permissions, and reverts or reports drift. The command waits for the
+/// first sync. Without a URL, it lists the GitOps sources. At least one server must run `icefield git serve`.
 #[derive(Debug, Args)]
 pub(crate) struct GitopsArgs {
     /// The repository: https://HOST/PATH, ssh://USER@HOST/PATH or USER@HOST:PATH; also http:// and git://
@@ -27,31 +27,31 @@ pub(crate) struct GitopsArgs {
     /// The branch
     #[arg(long, default_value = "main", requires = "url")]
     branch: BranchName,
-    /// The directory of the repository with the stack
+    /// The stack's directory within the repository
     #[arg(long, value_name = "PATH", requires = "url")]
     directory: Option<String>,
-    /// The time between two fetches, at least 5s. The webhook that this command prints starts one at once
+    /// The poll interval, at least 5s. The webhook that this command prints triggers a sync immediately
     #[arg(long, value_name = "TIME", default_value = "1m", requires = "url")]
     interval: Millis,
-    /// The response to changes by other means, such as `apply` and `scale`
+    /// The policy for drift, such as a manual `apply` or `service scale`
     #[arg(long, value_enum, default_value_t = Drift::Heal, requires = "url")]
     drift: Drift,
-    /// Apply only commits that are signed by a key in this file, of SSH or OpenPGP; may be given several times
+    /// Apply only commits signed by an SSH or OpenPGP key in this file; may be repeated
     #[arg(long, value_name = "FILE", requires = "url")]
     signer: Vec<PathBuf>,
     /// The secret with USER:PASSWORD or a private SSH key for the repository, in the namespace of the stack's team
     #[arg(long, value_name = "SECRET", requires = "url")]
     credentials: Option<Name>,
-    /// Push what the cluster has changed by itself to this branch, for review: digests of images, and numbers of replicas
+    /// Push the cluster's own changes (image digests, replica counts) to this branch for review
     #[arg(long, value_name = "BRANCH", requires = "url")]
     review: Option<BranchName>,
     /// Set the value that var("NAME") has in the file; may be given several times
     #[arg(short = 'D', long = "define", value_name = "NAME=VALUE", requires = "url")]
     define: Vec<String>,
-    /// Return at once
+    /// Do not wait for the first sync
     #[arg(long, requires = "url")]
     no_wait: bool,
-    /// Stop following. The stack stays as it is
+    /// Stop syncing, and leave the stack unchanged
     #[arg(long, conflicts_with = "url")]
     stop: bool,
     #[command(flatten)]
@@ -60,9 +60,9 @@ pub(crate) struct GitopsArgs {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Drift {
-    /// Undo them
+    /// Revert drift
     Heal,
-    /// Only show them, here and as an event
+    /// Only report drift, here and as an event
     Report,
 }
 

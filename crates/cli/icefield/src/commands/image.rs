@@ -12,10 +12,10 @@ use crate::paint::style;
 use crate::pool_image::{ImageOptions, ImageOrigin, PoolImage, find_pool};
 use crate::source::{Evaluated, Source};
 
-/// Builds the image that all machines of a pool boot
+/// Builds the boot image for a pool's machines
 ///
-/// An image has the pool's base and this program, and neither a name nor a secret: each machine gets those at boot, from
-/// `icefield machine seed`.
+/// An image contains the pool's base and the icefield binary, but no identity or secret: each machine gets those at boot, from `icefield
+/// machine seed`.
 #[derive(Debug, Args)]
 pub(crate) struct ImageArgs {
     #[command(subcommand)]
@@ -30,8 +30,8 @@ enum ImageCommand {
         pool: Name,
         #[command(flatten)]
         source: SourceArgs,
-        /// The format: a disk for QEMU, for metal or for a cloud, or a kernel and an initrd for machines that boot by network
-        /// [default: the `image` of the pool's base, or else qcow2]
+        /// The format: a disk for QEMU, bare metal or a cloud, or a kernel and initrd for netboot [default: the `image` of the pool's base,
+        /// or else qcow2]
         #[arg(long, value_parser = PossibleValuesParser::new(Format::ALL.map(|format| format.name)).map(format))]
         format: Option<Format>,
         /// Only evaluate a NixOS image, and print its derivation

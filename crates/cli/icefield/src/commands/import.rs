@@ -15,18 +15,18 @@ use crate::imported::{Imported, name_of};
 use crate::output;
 use crate::platform::{Delegation, ManifestImport, OnArgs, Task};
 
-/// Writes a file for Compose, Kubernetes or a flake's machines
+/// Converts Compose files, Kubernetes manifests or NixOS flakes
 ///
-/// The services of a Compose file and the workloads of Kubernetes become services and jobs, with a note on everything that is left out. Each of a flake's
-/// `nixosConfigurations`, and each node of a Colmena hive, becomes a node with a base of its own: `icefield apply` then deploys
-/// that configuration, with the agent added.
+/// Compose services and Kubernetes workloads become services and jobs, with a note on everything that is not converted. Each of a flake's
+/// `nixosConfigurations`, and each node of a Colmena hive, becomes a node with its own base: `icefield apply` then deploys that
+/// configuration, with the agent added.
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
-    /// A Compose file, manifests of Kubernetes (- for standard input), a directory with those or with a flake, a hive.nix, or a flake
-    /// reference like github:me/infra
+    /// A Compose file, Kubernetes manifests (- for stdin), a directory with those or with a flake, a hive.nix, or a flake reference like
+    /// github:me/infra
     #[arg(value_name = "SOURCE", default_value = ".")]
     flake: String,
-    /// The file to write, which must not exist yet; without it, the declaration is printed
+    /// The file to write, which must not exist yet [default: stdout]
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
     /// The cluster's name; without it, that of the project or the flake

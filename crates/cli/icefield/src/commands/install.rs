@@ -23,15 +23,15 @@ const TOKEN_TTL: Millis = Millis::new(600_000);
 
 /// Sets up a Linux or NixOS machine as a node, or also as a server
 ///
-/// It shows what it will do, asks, copies this program to /usr/local/bin, writes units for systemd, and starts them. The machine
-/// joins the cluster that you are logged in to, or forms a new one. The command can be repeated. It needs root, or sudo without
-/// a password. On NixOS, the units of the node's base take over at the first `icefield apply`.
+/// Shows a plan, asks for confirmation, copies this binary to /usr/local/bin, and writes and starts systemd units. The machine joins the
+/// cluster that you are logged in to, or bootstraps a new one. The command is idempotent. It requires root or passwordless sudo. On NixOS,
+/// the units of the node's base take over at the first `icefield apply`.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct InstallArgs {
-    /// The machine, if it is not this one
+    /// Install on this remote machine instead of locally
     #[arg(long, value_name = "ssh://USER@HOST")]
     on: Option<SshTarget>,
-    /// Form a new cluster with this machine as its first server, and log in to it
+    /// Bootstrap a new cluster with this machine as its first server, and log in to it
     #[arg(long, conflicts_with_all = ["as_server", "token"])]
     new_cluster: bool,
     /// Run a server, too; a cluster should have three or five
@@ -43,20 +43,20 @@ pub(crate) struct InstallArgs {
     /// Run only the server, and no replicas
     #[arg(long)]
     no_agent: bool,
-    /// The name of its node and its server; by default its host name
+    /// The node and server name [default: the hostname]
     #[arg(long)]
     name: Option<Name>,
-    /// Its address for the other machines; by default its only private one, or else that of --on
+    /// The address to advertise [default: the only private address, else that of --on]
     #[arg(long)]
     address: Option<IpAddr>,
-    /// Join the cluster of --server with this token, or with the one in @FILE, instead of making one with your login
+    /// Join the cluster of --server with this token (or @FILE), instead of creating one with your login
     #[arg(long, env = "ICEFIELD_JOIN_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     token: Option<String>,
-    /// Let a machine join again after its removal or a restore. Its node keeps its volumes. Its server, if that is no member, is
-    /// stopped and its data directory renamed; --as-server starts a new one
+    /// Rejoin a machine after its removal or a restore. The node keeps its volumes. A server that is no longer a member is stopped and its
+    /// data directory renamed; --as-server starts a new one
     #[arg(long, conflicts_with = "new_cluster")]
     rejoin: bool,
-    /// Install this program instead of the running one
+    /// Install this binary instead of the running one
     #[arg(long, value_name = "FILE")]
     program: Option<PathBuf>,
     #[command(flatten)]
@@ -72,7 +72,7 @@ pub(crate) struct InstallArgs {
 /// The option for the SSH program.
 #[derive(Debug, Clone, Args)]
 pub(super) struct SshArgs {
-    /// The SSH program with its options, separated by spaces
+    /// The SSH command and its options, separated by spaces
     #[arg(long, env = "ICEFIELD_SSH", value_name = "COMMAND", default_value = "ssh")]
     ssh: String,
 }

@@ -12,7 +12,7 @@ use crate::commands::naming::full_name;
 use crate::status_follower::StatusFollower;
 use crate::{connect, output, render};
 
-/// Lists jobs, runs them, and shows their earlier runs
+/// Lists, runs and cancels jobs, and shows their history
 #[derive(Debug, Args)]
 pub(crate) struct JobArgs {
     #[command(subcommand)]
@@ -28,7 +28,7 @@ enum JobCommand {
         #[command(flatten)]
         stale: StaleArgs,
     },
-    /// Runs a job now, and follows it to its end
+    /// Runs a job now, and waits for it to finish
     ///
     /// Its schedule, if it has one, does not change. Exit code 1 if the run fails.
     Run {
@@ -41,7 +41,7 @@ enum JobCommand {
         #[arg(long, value_name = "TIME", default_value = "1h")]
         timeout: Millis,
     },
-    /// Stops the run of a job that is under way or pending
+    /// Cancels a job's active or pending run
     ///
     /// Its schedule, if it has one, does not change.
     Cancel {
@@ -50,7 +50,7 @@ enum JobCommand {
     },
     /// Shows the last runs of a job with their attempts, newest first
     ///
-    /// `icefield logs NAME/ATTEMPT` shows what an attempt wrote. Each node keeps the last ten attempts of a job.
+    /// `icefield logs NAME/ATTEMPT` shows an attempt's output. Each node retains the last ten attempts of a job.
     History {
         /// The job
         job: ServiceName,

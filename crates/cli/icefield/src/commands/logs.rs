@@ -21,15 +21,14 @@ use crate::paint::style;
 use crate::time_argument::TimeArgument;
 use crate::{connect, output, render};
 
-/// Shows the output of a service or a job
+/// Shows the logs of a service or job
 ///
-/// Shows standard output and standard error together, in the order of time, from all replicas, wherever they run. With --json,
-/// there is a JSON line for each line that they wrote. A file or a pipe gets every byte as it was written. On a terminal, colours
-/// are kept, and other control characters are shown instead of obeyed.
+/// Merges stdout and stderr of all replicas in chronological order. With --json, prints one JSON line per log line. Output to a file or
+/// pipe is unmodified. On a terminal, colours are kept and other control characters are escaped.
 ///
 /// A ~ marks a line that may have been written before the one above it. This needs nodes that measure their clocks.
 ///
-/// With --since, the output of replicas that have ended or moved since then is there, too, as web/3@NODE. Nodes keep it for a day.
+/// --since also includes replicas that have stopped or moved since then, as web/3@NODE. Nodes retain their logs for a day.
 ///
 /// `icefield logs web --since 10m --grep ' 50[0-9] '` shows the failed requests of the last ten minutes.
 #[derive(Debug, Args)]
@@ -43,17 +42,16 @@ pub(crate) struct LogsArgs {
     /// Show only the last N lines
     #[arg(short = 'n', long, value_name = "N")]
     tail: Option<u32>,
-    /// Show only lines written since this time: a duration ago (10m), or a time by this machine's clock (18:30, 2026-12-24,
-    /// "2026-12-24 18:30")
+    /// Show only lines since this time: relative (10m), or in local time (18:30, 2026-12-24, "2026-12-24 18:30")
     #[arg(long, value_name = "TIME")]
     since: Option<TimeArgument>,
     /// Show only lines written before this time
     #[arg(long, value_name = "TIME", conflicts_with = "follow")]
     until: Option<TimeArgument>,
-    /// Show only lines that match this regular expression. The nodes search, so that only these lines cross the network
+    /// Show only lines that match this regular expression. Filtering happens on the nodes
     #[arg(long, value_name = "REGEX")]
     grep: Option<Regex>,
-    /// Begin each line with the time at which it was written, by this machine's clock
+    /// Prefix each line with its timestamp, in local time
     #[arg(short, long)]
     timestamps: bool,
     #[command(flatten)]

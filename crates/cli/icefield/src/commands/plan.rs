@@ -37,7 +37,7 @@ pub(crate) struct PlanArgs {
     /// Plan for the machines that FILE declares, even if a cluster is running
     #[arg(long, conflicts_with_all = ["version", "only", "stack", "on"])]
     offline: bool,
-    /// Write the plan to a file; `icefield apply PLAN` applies it, as long as it would still do the same
+    /// Save the plan to a file; `icefield apply PLAN` applies it unless it has become stale
     #[arg(long, value_name = "PLAN", conflicts_with_all = ["offline", "on"])]
     out: Option<PathBuf>,
     #[command(flatten)]

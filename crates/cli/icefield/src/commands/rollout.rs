@@ -13,9 +13,9 @@ use crate::commands::status::{on_platform, unknown_service};
 use crate::platform::{Delegation, OnArgs, RolloutRequest, Task, unsupported};
 use crate::{connect, output, render};
 
-/// Shows, pauses, confirms, undoes or retries updates
+/// Shows, pauses, promotes, rolls back or retries rollouts
 ///
-/// An update, or rollout, gives the replicas of a service their new revision, or the nodes of a base their new system.
+/// A rollout updates the replicas of a service to a new revision, or the nodes of a base to a new NixOS system.
 #[derive(Debug, Args)]
 pub(crate) struct RolloutArgs {
     #[command(subcommand)]
@@ -46,35 +46,34 @@ enum RolloutCommand {
         #[command(flatten)]
         stale: StaleArgs,
     },
-    /// Goes back to the last good revision
+    /// Rolls back to the last good revision
     ///
-    /// This is the one before the newest rollout, whether it is under way, has failed or is done. --to goes further back: the
-    /// last five good revisions are kept. Then the service no longer runs what the file in force declares; `icefield rollout
-    /// retry` rolls that out again. Follows a service until it is back, with the exit codes of `icefield apply`; with --json it
-    /// returns at once.
+    /// This is the revision before the latest rollout, whether that is in progress, failed or complete. --to selects one of the last five
+    /// good revisions. The service then differs from the applied file; `icefield rollout retry` rolls that out again. Waits for a service's
+    /// rollback, with the exit codes of `icefield apply`; with --json, it returns immediately.
     Undo {
         #[command(flatten)]
         of: RolloutTargetArgs,
         #[command(flatten)]
         follow: WaitArgs,
-        /// The revision to go back to, or its first characters, as `icefield rollout history` shows it
+        /// The revision to roll back to, or a prefix of it; see `icefield rollout history`
         #[arg(long, value_name = "REVISION")]
         to: Option<String>,
     },
-    /// Tries again a rollout that has failed, was rolled back or undone
+    /// Retries a rollout that failed or was rolled back
     ///
-    /// Follows a service until it is as declared, with the exit codes of `icefield apply`; with --json it returns at once.
+    /// Waits until the service is up to date, with the exit codes of `icefield apply`; with --json, it returns immediately.
     Retry {
         #[command(flatten)]
         of: RolloutTargetArgs,
         #[command(flatten)]
         follow: WaitArgs,
     },
-    /// Pauses a rollout, whether it goes forward or back
+    /// Pauses a rollout or rollback
     Pause(RolloutTargetArgs),
-    /// Lets a paused rollout go on
+    /// Resumes a paused rollout
     Resume(RolloutTargetArgs),
-    /// Confirms that the new replicas are good: the others follow, or discovery switches to the new ones
+    /// Promotes a canary to all replicas, or switches blue/green traffic to the new ones
     Promote(RolloutTargetArgs),
 }
 

@@ -13,8 +13,8 @@ use crate::{connect, output, render};
 
 /// Sets, lists or removes passwords and other secrets
 ///
-/// A file refers to a secret by `secret("NAME")` and does not contain its value. Nobody can read it back: it goes only to the
-/// nodes that run a service which uses it.
+/// A file refers to a secret with `secret("NAME")` and never contains its value. Secrets are write-only: they are sent only to the nodes
+/// that run a service which uses them.
 #[derive(Debug, Args)]
 pub(crate) struct SecretArgs {
     #[command(subcommand)]
@@ -23,16 +23,16 @@ pub(crate) struct SecretArgs {
 
 #[derive(Debug, Subcommand)]
 enum SecretCommand {
-    /// Sets a secret to the content of a file, or to standard input without its last line end
+    /// Sets a secret from a file, or from stdin without the trailing newline
     ///
-    /// Services that use it get the new value in a rollout as their update policy says, and are rolled back if that fails.
+    /// The new value is rolled out to the services that use it, following their update policy, and is rolled back on failure.
     Set {
         /// The secret's name
         name: Name,
         /// The namespace whose services may use it; by default your token's only one, or else the services without a namespace
         #[arg(long, value_name = "NAME")]
         namespace: Option<Name>,
-        /// The file with the value; every byte counts
+        /// Read the value verbatim from this file
         #[arg(long)]
         file: Option<PathBuf>,
     },
@@ -48,7 +48,7 @@ enum SecretCommand {
         /// The secret's namespace
         #[arg(long, value_name = "NAME")]
         namespace: Option<Name>,
-        /// Remove it even if services use it: their running replicas go on, but cannot be started again
+        /// Remove it even if services use it: their replicas keep running, but cannot restart
         #[arg(long)]
         force: bool,
     },

@@ -17,11 +17,11 @@ use crate::open_files::{raise_file_limit, keep_open_files};
 use crate::token_argument::{join_token, token_or_file};
 use crate::{connect, dev, output};
 
-/// Runs a server, which decides what runs where
+/// Runs a control plane server
 ///
-/// Servers keep the cluster's state. A cluster has one to seven of them. It survives the loss of any one of three, or of any
-/// two of five. Start the first server with --new-cluster, and the others with --join. Later starts need neither: each server
-/// continues from its data directory.
+/// Servers replicate the cluster state with Raft, and schedule replicas. A cluster has one to seven: three tolerate one failure, five
+/// tolerate two. Start the first server with --new-cluster, and the others with --join. Restarts need neither: each server resumes from its
+/// data directory.
 #[derive(Debug, Args)]
 pub(crate) struct ServerArgs {
     /// The server's name; no two servers of a cluster may share one
@@ -33,7 +33,7 @@ pub(crate) struct ServerArgs {
     /// The URL that others reach this server by, if it is not https://ADDRESS:PORT
     #[arg(long, value_name = "URL")]
     advertise: Option<String>,
-    /// Form a new cluster, if the directory is empty
+    /// Bootstrap a new cluster, if the data directory is empty
     #[arg(long, conflicts_with_all = ["join", "peer"], help_heading = "Joining a cluster")]
     new_cluster: bool,
     /// Join the cluster of this server, if the directory is empty; may be given several times
@@ -58,24 +58,24 @@ pub(crate) struct ServerArgs {
     /// The name of the server that this one replaces: a dead one, or one to be retired
     #[arg(long, value_name = "NAME", requires = "join", help_heading = "Joining a cluster")]
     replace: Option<String>,
-    /// A server that forms the new cluster, if all are started at once; given for each of them, this one included
+    /// An initial member, to bootstrap several servers at once; repeat for each, including this one
     #[arg(long, hide = true, value_name = "NAME=URL", value_parser = peer)]
     peer: Vec<(String, String)>,
-    /// Speak plain HTTP on this machine, and accept the token in this file
+    /// Serve plain HTTP on loopback, and accept the token in this file
     #[arg(long, hide = true, value_name = "FILE", conflicts_with = "advertise")]
     plain: Option<PathBuf>,
     /// Also send the audit log to this destination: `syslog` (or syslog:SOCKET), an https:// URL that accepts JSON lines, or
     /// @FILE with one of these; may be given several times
     #[arg(long, env = "ICEFIELD_AUDIT_TO", hide_env_values = true, value_name = "SINK")]
     audit_to: Vec<String>,
-    /// The directory with the programs that telemetry() may name for alerts
+    /// The directory of executables that telemetry() may run for alerts
     #[arg(long, value_name = "DIR", default_value = "/etc/icefield/alerts")]
     alert_programs: PathBuf,
-    /// The directory with the programs that acme() may name for DNS records
+    /// The directory of executables that acme() may run to set DNS records
     #[arg(long, value_name = "DIR", default_value = "/etc/icefield/dns")]
     dns_programs: PathBuf,
-    /// The time between a leader's heartbeats, from 75ms to 1s. A round trip between servers must take well under four times that, so
-    /// raise it on all of them if they are far apart. A dead leader is replaced after six to ten times as long
+    /// The Raft heartbeat interval, from 75ms to 1s. The round-trip time between servers must be well under four intervals, so raise it on
+    /// all servers if they are far apart. Leader failover takes six to ten intervals
     #[arg(long, env = "ICEFIELD_HEARTBEAT", value_name = "TIME", default_value = "75ms", value_parser = heartbeat)]
     heartbeat: Millis,
     /// The directory for the server's state; no two servers may share one

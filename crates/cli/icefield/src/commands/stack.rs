@@ -8,7 +8,7 @@ use crate::command_error::CommandError;
 use crate::wanted::applied_spec;
 use crate::{connect, output, render};
 
-/// Lists or removes the stacks of teams
+/// Lists or removes stacks, which teams apply separately
 ///
 /// A cluster has the fleet's stack, and one for each team, repository or branch. `git push` and `icefield apply -s NAME`
 /// create them.
@@ -25,7 +25,7 @@ enum StackCommand {
         #[command(flatten)]
         json: JsonArgs,
     },
-    /// Stops everything that a stack has. Its volumes, secrets and branch stay
+    /// Stops a stack's services and jobs. Its volumes, secrets and branch are kept
     Remove {
         /// The stack
         name: StackName,

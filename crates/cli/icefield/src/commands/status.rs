@@ -9,7 +9,7 @@ use crate::commands::naming::{full_name, service_or_replica};
 use crate::platform::{Delegation, OnArgs, Task};
 use crate::{connect, output, render};
 
-/// Shows services, replicas and nodes as they are now
+/// Shows the status of services, replicas and nodes
 #[derive(Debug, Args)]
 pub(crate) struct StatusArgs {
     /// Show only this service, with the nodes that it runs on

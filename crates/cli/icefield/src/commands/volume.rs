@@ -13,10 +13,9 @@ use super::replica::volumes::{self, ExportArgs, VolumeImportArgs};
 use crate::commands::volume_move::{self, MoveArgs};
 use crate::{connect, output, render};
 
-/// Lists, moves, saves, restores or removes volumes
+/// Lists, moves, exports, imports or removes volumes
 ///
-/// Volumes outlive their replicas: if a service is declared again, or gets its old number of replicas back, they find their
-/// data.
+/// Volumes outlive their replicas: if a service is declared again or scaled back up, its replicas get their data back.
 #[derive(Debug, Args)]
 pub(crate) struct VolumeArgs {
     #[command(subcommand)]
@@ -34,23 +33,23 @@ enum VolumeCommand {
     },
     /// Moves the volumes of a replica to another node, and the replica with them
     ///
-    /// The replica stops, its volumes are copied and compared, and it starts on the other node. If that fails, it goes on where it was.
-    /// The original stays until `icefield volume remove` deletes it.
+    /// The replica stops, its volumes are copied and verified, and it starts on the target node. On failure, it resumes on the source node.
+    /// The original is kept until `icefield volume remove` deletes it.
     Move(MoveArgs),
-    /// Cancels a move; the replica goes on where it was
+    /// Cancels a move; the replica resumes on the source node
     Cancel {
         /// The replica, like db/0
         owner: VolumeOwner,
     },
     /// Saves the volumes of a replica to a tar archive
     ///
-    /// The replica is stopped meanwhile, so that the files fit together. Network volumes are left out.
+    /// The replica is stopped during the export, so that the archive is consistent. Network volumes are skipped.
     Export(ExportArgs),
     /// Replaces the volumes of a replica by those of a tar archive
     ///
-    /// The replica is stopped for a moment when everything has arrived. If anything fails, it keeps its data.
+    /// The replica is stopped briefly once the upload is complete. On failure, it keeps its data.
     Import(VolumeImportArgs),
-    /// Gives up the data of a replica or job, which then starts with empty volumes
+    /// Abandons the data of a replica or job, which then starts with empty volumes
     ///
     /// For data that is lost, or on a node that will not return. The old volumes stay on their node until they are removed.
     Release {
@@ -60,7 +59,7 @@ enum VolumeCommand {
         #[arg(short, long)]
         yes: bool,
     },
-    /// Lets a replica or job continue with its volumes on one node, and orphans the others
+    /// Selects one node's copy of the volumes of a replica or job, and orphans the others
     ///
     /// It resolves a conflict after a restore, and brings back released volumes. A replica that runs on other data must be stopped
     /// first: `icefield service scale db 0`.
@@ -72,7 +71,7 @@ enum VolumeCommand {
         /// The volume to use if the node has several with one key
         #[arg(long)]
         id: Option<VolumeId>,
-        /// Use this copy although another node has a newer one, and give up what was written there
+        /// Use this copy even if another node has a newer one, discarding the newer writes
         #[arg(long)]
         allow_outdated: bool,
     },
@@ -85,7 +84,7 @@ enum VolumeCommand {
         /// The volume's key in its `volumes`
         key: Name,
     },
-    /// Ends the recovery after a restore, although nodes differ from the backup
+    /// Leaves recovery mode after a restore, even if nodes differ from the backup
     ///
     /// Replicas with volumes are then stopped and started as the restored spec says. Conflicts between copies must be resolved first.
     Resume {

@@ -58,10 +58,10 @@ impl Platform {
 /// The options that choose another platform's cluster.
 #[derive(Debug, Clone, Default, Args)]
 pub struct OnArgs {
-    /// Work on a cluster of Kubernetes (as kubectl finds it) or of Nomad ($NOMAD_ADDR)
+    /// Target a Kubernetes cluster (from your kubeconfig) or a Nomad cluster ($NOMAD_ADDR)
     #[arg(long, value_name = "PLATFORM", help_heading = HEADING)]
     pub on: Option<Platform>,
-    /// The context of the kubeconfig, if not its current one
+    /// The kubeconfig context [default: the current one]
     #[arg(long, value_name = "NAME", requires = "on", help_heading = HEADING)]
     pub context: Option<String>,
     /// The platform's namespace for services without one [default: the cluster's name on Kubernetes]
@@ -76,14 +76,14 @@ pub enum IstioChoice {
     Sidecar,
     /// A proxy on each node
     Ambient,
-    /// No objects for Istio
+    /// No Istio resources
     Off,
 }
 
 /// The facts about a Kubernetes cluster that a file does not have.
 #[derive(Debug, Args)]
 pub struct KubernetesArgs {
-    /// The mode of Istio that carries out mesh() and allow()
+    /// The Istio data plane mode that implements mesh() and allow()
     #[arg(long, value_name = "MODE", env = "ICEFIELD_ISTIO", help_heading = HEADING)]
     pub istio: Option<IstioChoice>,
     /// The GatewayClass of gateways [default: istio with --istio, else the cluster's only one]

@@ -26,13 +26,13 @@ struct SshCommandLine {
 
 #[derive(Debug, Subcommand)]
 enum SshCommand {
-    /// Shows what your branches run
+    /// Shows the status of your stacks
     Status {
         /// Only this one: shop, shop/blog, or shop@staging for a branch
         name: Option<StackName>,
     },
     Logs(LogsArgs),
-    /// Goes back to the release before the present one, and moves the branch to its commit
+    /// Rolls back to the previous release, and resets the branch to its commit
     Rollback {
         /// The repository, with the branch if that is not main: shop, shop/blog, shop@staging
         name: StackName,

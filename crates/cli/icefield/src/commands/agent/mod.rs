@@ -27,10 +27,10 @@ use crate::guest_arguments::GuestArgs;
 use crate::open_files::keep_open_files;
 use crate::token_argument::join_token;
 
-/// Runs the agent of a node, which starts its replicas
+/// Runs the node agent, which starts and supervises replicas
 ///
-/// SIGTERM ends the agent and leaves its replicas running; the next agent with the same --data adopts them. SIGINT stops the
-/// replicas first.
+/// SIGTERM stops the agent and leaves its replicas running; the next agent with the same --data adopts them. SIGINT stops the replicas
+/// first.
 #[derive(Debug, Args)]
 pub(crate) struct AgentArgs {
     /// The node's name, as the file declares it
@@ -38,54 +38,52 @@ pub(crate) struct AgentArgs {
     node: Name,
     #[command(flatten)]
     cluster: ClusterArgs,
-    /// Join the cluster with this token (`icefield auth join-token create --node NAME`), or with the one in @FILE. Once it has
-    /// joined, the agent uses the identity in its data directory, and FILE may be deleted; another token makes it join again
+    /// The join token (`icefield auth join-token create --node NAME`), or @FILE to read it from a file. After joining, the agent uses the
+    /// certificate in its data directory, and FILE may be deleted. A different token makes it rejoin
     #[arg(long, env = "ICEFIELD_JOIN_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     join: Option<String>,
-    /// The address and port for the agent's own API, which only servers use; a free port of --address if it is not given
+    /// The listen address of the agent API, which only servers use [default: a free port on --address]
     #[arg(long, value_name = "ADDRESS:PORT")]
     listen: Option<SocketAddr>,
     /// The directory for the agent's state, and for its replicas' logs and files
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// The address that replicas listen on and are reached by: an IP address or a host name
+    /// The IP address or hostname that replicas listen on and advertise
     #[arg(long)]
     address: Host,
-    /// Be the machine's own agent, as on installed machines, images and NixOS: listen on ports 7701 and 7702, answer DNS on
-    /// 127.0.0.77:53 and stay first in /etc/resolv.conf, and on a public address, close the ports of replicas to all but nodes
+    /// Manage the host, as on installed machines, images and NixOS: listen on ports 7701 and 7702, serve DNS on 127.0.0.77:53 as the first
+    /// resolver in /etc/resolv.conf, and, on a public address, firewall replica ports from everything but other nodes
     #[arg(long)]
     manage_host: bool,
-    /// The time for which the output of replicas is kept that have left this node
+    /// The retention time for logs of replicas that have left this node
     #[arg(long, value_name = "DURATION", default_value = "24h")]
     log_retention: Millis,
-    /// The space for that output. The oldest goes first
+    /// The size limit for those logs; the oldest are deleted first
     #[arg(long, value_name = "SIZE", default_value = "64MiB")]
     log_max_size: Bytes,
-    /// The range that dynamic ports are taken from, instead of the one that the file declares
+    /// Override the range of dynamic ports that the file declares
     #[arg(long, value_name = "FIRST-LAST")]
     ports: Option<PortRange>,
-    /// The directory that `exec` programs are started in, instead of one for each replica
+    /// A shared working directory for `exec` services, instead of one per replica
     #[arg(long, value_name = "DIR")]
     exec_dir: Option<PathBuf>,
-    /// Let services that ask for it run as this user of the machine, by name or number; may be given several times. Without it,
-    /// each service has a user of its own
+    /// Allow services to run as this host user, by name or UID; may be repeated. By default, each service gets its own user
     #[arg(long, env = "ICEFIELD_ALLOW_USER", value_name = "USER", value_delimiter = ',')]
     allow_user: Vec<SystemUser>,
-    /// Let services that ask for it be in this group of the machine, by name or number; may be given several times. The groups of
-    /// users that --allow-user names are allowed, too
+    /// Allow services to join this host group, by name or GID; may be repeated. The groups of --allow-user users are also allowed
     #[arg(long, env = "ICEFIELD_ALLOW_GROUP", value_name = "GROUP", value_delimiter = ',')]
     allow_group: Vec<SystemGroup>,
-    /// Let services that ask for it have this capability, such as NET_ADMIN; may be given several times
+    /// Allow services to request this Linux capability, such as NET_ADMIN; may be repeated
     #[arg(long, env = "ICEFIELD_ALLOW_CAPABILITY", value_name = "CAPABILITY", value_delimiter = ',')]
     allow_capability: Vec<Capability>,
-    /// Let services reach the cloud's metadata service, which --manage-host blocks. It has the machine's credentials and join token
+    /// Allow services to reach the cloud metadata service, which --manage-host blocks. It exposes the machine's credentials and join token
     #[arg(long, env = "ICEFIELD_ALLOW_CLOUD_METADATA")]
     allow_cloud_metadata: bool,
     /// Switch this node to the NixOS system of its base with this profile (/nix/var/nix/profiles/system on a NixOS host).
     /// Without it, the agent does not change the node's system
     #[arg(long, env = "ICEFIELD_SYSTEM_PROFILE", value_name = "PROFILE", help_heading = "NixOS system of the node")]
     system_profile: Option<PathBuf>,
-    /// The directory with the links current-system and booted-system
+    /// The directory with the current-system and booted-system symlinks
     #[arg(
         long,
         value_name = "DIR",
@@ -94,7 +92,7 @@ pub(crate) struct AgentArgs {
         help_heading = "NixOS system of the node"
     )]
     system_run: PathBuf,
-    /// The command that restarts this machine
+    /// The command that reboots this machine
     #[arg(
         long,
         value_name = "COMMAND",
@@ -108,43 +106,39 @@ pub(crate) struct AgentArgs {
     boot_id: PathBuf,
     #[command(flatten, next_help_heading = "Nix")]
     nix: NixArgs,
-    /// Fetch what Nix has built from this binary cache first, before those in Nix's own configuration; may be given several
-    /// times
+    /// A binary cache to try before the substituters in Nix's configuration; may be repeated
     #[arg(long, value_name = "URL", help_heading = "Nix")]
     substituter: Vec<String>,
     /// Trust store paths that are signed with this key (NAME:BASE64), besides the keys in Nix's own configuration; may be given
     /// several times
     #[arg(long, value_name = "KEY", help_heading = "Nix")]
     trusted_key: Vec<String>,
-    /// The address and port that other nodes of the cluster fetch closures from; a free port of the address of --listen if it
-    /// is not given
+    /// The address on which closures are served to other nodes [default: a free port on the --listen address]
     #[arg(long, value_name = "ADDRESS:PORT", conflicts_with = "no_peers", help_heading = "Nix")]
     cache_listen: Option<SocketAddr>,
-    /// Neither fetch closures from other nodes nor serve them any
+    /// Disable peer-to-peer closure distribution, in both directions
     #[arg(long, help_heading = "Nix")]
     no_peers: bool,
-    /// Run nix() services as units of this systemd.
-    /// `user` is the systemd of the agent's own user
+    /// Run nix() services as units of this systemd instance
     #[arg(long, env = "ICEFIELD_SYSTEMD", value_name = "MANAGER", value_enum, help_heading = "Services in systemd")]
     systemd: Option<Manager>,
-    /// Link units into this directory of systemd's, instead of the one for runtime units
+    /// Link units into this directory, instead of systemd's runtime unit directory
     #[arg(long, value_name = "DIR", requires = "systemd", help_heading = "Services in systemd")]
     unit_dir: Option<PathBuf>,
-    /// Answer DNS queries for the names of services on this address: one of this node, or a loopback address such as
-    /// 127.0.0.1:53
+    /// Serve service discovery DNS on this address: one of this node, or a loopback address such as 127.0.0.1:53
     #[arg(long, value_name = "ADDRESS:PORT", help_heading = "DNS")]
     dns: Option<SocketAddr>,
     /// Forward all other DNS queries to this resolver, instead of those in /etc/resolv.conf; may be given several times
     #[arg(long, value_name = "ADDRESS:PORT", help_heading = "DNS")]
     dns_forward: Vec<SocketAddr>,
-    /// Serve /metrics on this address, to anybody and without TLS. Servers pass the same on to those with a token
+    /// Serve /metrics on this address, without authentication or TLS. Servers also proxy these metrics to authenticated clients
     #[arg(long, value_name = "ADDRESS:PORT")]
     metrics: Option<SocketAddr>,
     #[command(flatten)]
     guests: GuestArgs,
     #[command(flatten)]
     clock: ClockArgs,
-    /// The file with the token of a cluster that speaks plain HTTP on this machine
+    /// The token file of a local plain HTTP cluster
     #[arg(long, hide = true, value_name = "FILE")]
     plain: Option<PathBuf>,
     /// End when the process that started this one ends
@@ -155,9 +149,9 @@ pub(crate) struct AgentArgs {
 /// The systemd that runs services.
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
 enum Manager {
-    /// The machine's systemd
+    /// The system instance
     System,
-    /// The systemd of the agent's user
+    /// The user instance of the agent's user
     User,
 }
 

@@ -6,7 +6,7 @@ use crate::args::{ClusterArgs, JsonArgs};
 use crate::command_error::CommandError;
 use crate::{connect, output, render};
 
-/// Shows or replaces the cluster's certificate authority
+/// Shows or rotates the cluster's certificate authority (CA)
 #[derive(Debug, Args)]
 pub(crate) struct CaArgs {
     #[command(subcommand)]
@@ -20,19 +20,19 @@ enum CaCommand {
         #[command(flatten)]
         json: JsonArgs,
     },
-    /// Replaces the CA while everything runs
+    /// Rotates the CA without downtime
     ///
-    /// First every machine learns of the new CA, then each one gets a new certificate from it, then the old one is no
-    /// longer trusted. The rotation goes on by itself; `icefield auth ca status` shows which machines it waits for.
+    /// First the new CA is distributed to every machine, then all certificates are reissued, and finally the old CA is distrusted. The
+    /// rotation proceeds automatically; `icefield auth ca status` shows which machines it is waiting for.
     Rotate {
-        /// The shortest time for which the new CA is announced. People who are logged in learn of it with their next
-        /// command; those who use no command in that time must log in again
+        /// The minimum time to distribute the new CA. Logged-in users receive it with their next command; those who run none in that time
+        /// must log in again
         #[arg(long, value_name = "TIME", default_value = "1h", conflicts_with = "finish")]
         spread: Millis,
-        /// End the present step without the machines that it waits for: they are locked out, and must join again
+        /// Finish the current phase without the machines that it is waiting for: they are locked out and must rejoin
         #[arg(long)]
         finish: bool,
-        /// With --finish: go on even if that locks machines out
+        /// With --finish: proceed even if machines get locked out
         #[arg(long, requires = "finish")]
         yes: bool,
     },

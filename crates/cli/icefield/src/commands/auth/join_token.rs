@@ -8,10 +8,10 @@ use crate::args::{ClusterArgs, JsonArgs};
 use crate::command_error::CommandError;
 use crate::{connect, output, render};
 
-/// Makes, lists or revokes tokens for machines that join
+/// Creates, lists or revokes join tokens for machines
 ///
-/// Each token is valid for a short time, and for one machine or for several of a pool. It names the cluster's CA, so
-/// that a machine cannot be lured into another cluster.
+/// A join token is short-lived, and valid for one machine or for several machines of a pool. It pins the cluster's CA, so that a machine
+/// cannot be tricked into joining another cluster.
 #[derive(Debug, Args)]
 pub(crate) struct JoinTokenArgs {
     #[command(subcommand)]
@@ -20,12 +20,12 @@ pub(crate) struct JoinTokenArgs {
 
 #[derive(Debug, Subcommand)]
 enum JoinTokenCommand {
-    /// Makes a token and prints it. It is for any new node, unless an option says otherwise
+    /// Creates a join token and prints it. By default, it admits any one new node
     Create {
-        /// Make the token for a server instead of a node
+        /// Create the token for a server instead of a node
         #[arg(long, conflicts_with = "node")]
         as_server: bool,
-        /// For the node of this name only; the machine that has the name now is replaced
+        /// Restrict the token to this node name; an existing machine with that name is replaced
         #[arg(long, value_name = "NAME")]
         node: Option<Name>,
         /// For the machines of this pool: each gets the next free name
@@ -34,7 +34,7 @@ enum JoinTokenCommand {
         /// The number of machines that may join the pool with it
         #[arg(long, value_name = "N", requires = "pool", value_parser = clap::value_parser!(u32).range(1..))]
         limit: Option<u32>,
-        /// The time for which the token is valid: seven days at most
+        /// The token's lifetime, at most seven days
         #[arg(long, value_name = "TIME", default_value = "1h")]
         ttl: Millis,
     },

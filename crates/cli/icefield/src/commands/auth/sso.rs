@@ -13,7 +13,7 @@ use crate::{connect, output, render};
 
 const MAX_FILE_SIZE: u64 = 1 << 20;
 
-/// Configures single sign-on for people and CI
+/// Configures single sign-on (OIDC) for users and CI
 #[derive(Debug, Args)]
 pub(crate) struct SsoArgs {
     #[command(subcommand)]
@@ -22,7 +22,7 @@ pub(crate) struct SsoArgs {
 
 #[derive(Debug, Subcommand)]
 enum SsoCommand {
-    /// Replaces the configuration; sessions of changed or removed role bindings end at once
+    /// Replaces the configuration; sessions of changed or removed role bindings are revoked immediately
     Apply {
         /// A YAML file with OpenID providers and role bindings
         file: PathBuf,
@@ -32,7 +32,7 @@ enum SsoCommand {
         #[command(flatten)]
         json: JsonArgs,
     },
-    /// Removes the configuration, and ends all sessions
+    /// Removes the configuration, and revokes all sessions
     Disable,
 }
 

@@ -14,10 +14,10 @@ use crate::command_error::CommandError;
 use crate::ssh_keys::read_ssh_keys;
 use crate::{connect, output, render};
 
-/// Makes, lists, rotates or revokes the tokens of people
+/// Creates, lists, rotates or revokes user tokens
 ///
-/// Programs get tokens in the same way. A token is shown once, when it is made. Its secret never leaves this machine: the
-/// cluster gets only a hash to verify it.
+/// Automation uses the same kind of token. A token is shown only once, at creation. Its secret is generated locally: the cluster stores
+/// only a hash.
 #[derive(Debug, Args)]
 pub(crate) struct TokenArgs {
     #[command(subcommand)]
@@ -26,24 +26,24 @@ pub(crate) struct TokenArgs {
 
 #[derive(Debug, Subcommand)]
 enum TokenCommand {
-    /// Makes a token and prints it
+    /// Creates a token and prints it
     Create {
         /// The owner's name, which appears in the audit log
         name: Name,
-        /// The owner's permissions: viewer, deployer or admin
+        /// The role: viewer, deployer or admin
         #[arg(long)]
         role: Role,
-        /// Let a deployer change only services of this namespace; may be given several times
+        /// Restrict a deployer to this namespace; may be repeated
         #[arg(long, value_name = "NAME")]
         namespace: Vec<Name>,
-        /// The time for which the token is valid, like 30d, or `forever`
+        /// The token's lifetime, such as 30d, or `forever`
         #[arg(long, value_name = "TIME", default_value_t)]
         ttl: Validity,
         /// Let the owner push with the public keys in this file, as long as the token is valid; may be given several times
         #[arg(long, value_name = "FILE")]
         ssh_key: Vec<PathBuf>,
     },
-    /// Replaces someone's SSH keys; without a file, removes them
+    /// Replaces a user's SSH keys; without a file, removes them
     Keys {
         /// The owner's name
         name: Name,
@@ -56,26 +56,26 @@ enum TokenCommand {
         #[command(flatten)]
         json: JsonArgs,
     },
-    /// Revokes all tokens of a person or program
+    /// Revokes all tokens of a user
     Revoke {
         /// The owner's name
         name: Name,
     },
-    /// Makes a new token for someone and prints it; the old one stays valid for a while
+    /// Creates a new token for a user and prints it; the old one stays valid for a grace period
     Rotate {
         /// The owner's name
         name: Name,
-        /// The time for which the old token stays valid
+        /// The grace period of the old token
         #[arg(long, value_name = "TIME", default_value = "1h")]
         overlap: Millis,
-        /// The time for which the new token is valid, like 30d, or `forever`
+        /// The new token's lifetime, such as 30d, or `forever`
         #[arg(long, value_name = "TIME", default_value_t)]
         ttl: Validity,
     },
-    /// Makes a new token for an admin and prints it, on a server's own machine: for when no admin has a valid one
+    /// Creates an admin token when all are lost or expired; run it on a server
     ///
-    /// It uses the server's certificate instead of a token, so it needs the permission to read the server's data directory. The
-    /// server must be running, and --server names it. The admin's other tokens end at once.
+    /// Authenticates with the server's certificate, so it needs read access to the server's data directory. The server must be running, and
+    /// be passed with --server. The admin's other tokens are revoked immediately.
     Recover {
         /// The admin's name; a new admin is created if there is none of that name
         #[arg(default_value = "admin")]

@@ -11,16 +11,15 @@ use crate::command_error::CommandError;
 use crate::output;
 use crate::render::{count, size};
 
-/// Removes store paths that are no longer needed from a cache's directory
+/// Garbage-collects store paths in a cache directory
 ///
-/// The cache may be served meanwhile: downloads that have begun are completed, and an upload whose references were removed is
-/// refused.
+/// Safe while the cache is being served: downloads in progress complete, and an upload whose references were removed is rejected.
 #[derive(Debug, Args)]
 pub(crate) struct GcArgs {
     /// The cache's directory
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Keep the store paths in this file, one a line, and everything that they refer to
+    /// Keep the closures of the store paths in this file, one per line
     #[arg(long, value_name = "FILE")]
     keep_roots: Option<PathBuf>,
     /// Remove only paths that are older than this and that no newer path needs; an hour if only --keep-roots is given

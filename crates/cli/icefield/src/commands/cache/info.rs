@@ -13,7 +13,7 @@ use crate::{connect, output};
 /// The most bytes of a response: a narinfo with its references.
 const MAX_RESPONSE_SIZE: usize = 4 << 20;
 
-/// Shows the description of a cache, or of a store path in it
+/// Shows a cache's metadata, or the narinfo of a store path
 #[derive(Debug, Args)]
 pub(crate) struct InfoArgs {
     /// The store path, or its hash: the first 32 characters of its name. Without it, the cache itself is shown

@@ -8,7 +8,7 @@ use super::source::secret_key;
 use crate::command_error::CommandError;
 use crate::output;
 
-/// Makes the keys that sign store paths
+/// Manages signing keys for store paths
 #[derive(Debug, Args)]
 pub(crate) struct KeyArgs {
     #[command(subcommand)]
@@ -17,17 +17,17 @@ pub(crate) struct KeyArgs {
 
 #[derive(Debug, Subcommand)]
 enum KeyCommand {
-    /// Makes a key: the secret half is written to a file that only you can read, the public half is printed
+    /// Generates a key pair: writes the secret key to a private file, and prints the public key
     Generate {
-        /// The key's name, such as cache.example.org-1; give each new key another one
+        /// A unique name for the key, such as cache.example.org-1
         name: String,
-        /// The file for the secret half
+        /// The file to write the secret key to
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
     },
-    /// Prints the public half of a key, in the form that `trusted-public-keys` in nix.conf takes
+    /// Prints the public key, in the format of `trusted-public-keys` in nix.conf
     Public {
-        /// The file with the secret half
+        /// The secret key file
         file: PathBuf,
     },
 }

@@ -12,7 +12,7 @@ use clap::{Args, Subcommand};
 
 use crate::command_error::CommandError;
 
-/// Serves, fills and cleans up a binary cache for Nix
+/// Serves and manages a Nix binary cache
 #[derive(Debug, Args)]
 pub(crate) struct CacheArgs {
     #[command(subcommand)]

@@ -12,9 +12,9 @@ use crate::render::{count, size};
 use crate::token_argument::token_or_file;
 use crate::{connect, output};
 
-/// Copies store paths and everything that they refer to into a cache
+/// Uploads store paths and their closures to a cache
 ///
-/// Paths that the cache has are not sent again, so a push that was interrupted continues where it stopped.
+/// Paths that the cache already has are skipped, so an interrupted push can be resumed.
 #[derive(Debug, Args)]
 pub(crate) struct PushArgs {
     /// The store paths, or links to them such as `result`
@@ -28,7 +28,7 @@ pub(crate) struct PushArgs {
     /// Sign the paths with the secret key in this file; may be given several times
     #[arg(long, value_name = "FILE")]
     key: Vec<PathBuf>,
-    /// The token that the cache requires for uploads, or @FILE with it
+    /// The upload token, or @FILE to read it from a file
     #[arg(long, env = "ICEFIELD_CACHE_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     token: Option<String>,
     /// The Zstandard compression level from 1 to 19; 0 does not compress

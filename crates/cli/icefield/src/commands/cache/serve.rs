@@ -19,8 +19,8 @@ use crate::output;
 
 /// Serves a Nix binary cache: a directory, this machine's store, and paths from other caches
 ///
-/// Without --dir and --from-store it serves the store. On any address but a loopback one it speaks TLS, with the --identity of
-/// a cluster's machine or a --certificate.
+/// Without --dir and --from-store, it serves the local store. Non-loopback addresses require TLS, with a cluster machine's --identity or a
+/// --certificate.
 #[derive(Debug, Args)]
 pub(crate) struct ServeArgs {
     /// The address and port to listen on
@@ -35,18 +35,17 @@ pub(crate) struct ServeArgs {
     /// Sign the paths that are served with the secret key in this file; may be given several times
     #[arg(long, value_name = "FILE")]
     key: Vec<PathBuf>,
-    /// Accept uploads from clients with one of the tokens in this file, one a line
+    /// Accept uploads from clients with a token listed in this file, one per line
     #[arg(long, value_name = "FILE", requires = "dir", help_heading = "Uploads")]
     tokens: Option<PathBuf>,
     /// Accept only paths that this public key (NAME:BASE64) has signed, from clients and from other caches; may be given
     /// several times
     #[arg(long, value_name = "KEY", value_parser = public_key)]
     trusted_key: Vec<PublicKey>,
-    /// Fetch paths that are missing here from this cache, and keep them; the first one that has a path is used. May be given
-    /// several times
+    /// Fetch and store missing paths from this upstream cache; may be repeated, and the first that has a path is used
     #[arg(long, value_name = "URL", requires = "dir", requires = "trusted_key", help_heading = "Other caches")]
     upstream: Vec<String>,
-    /// Another node that serves its paths, and is asked before any --upstream; may be given several times
+    /// A peer cache, tried before any --upstream; may be repeated
     #[arg(long, value_name = "NAME=URL[@ZONE]", requires = "name", value_parser = peer, help_heading = "Other caches")]
     peer: Vec<(Name, String, String)>,
     /// This node's name, as its peers know it
@@ -55,20 +54,19 @@ pub(crate) struct ServeArgs {
     /// The zone of this node: the nodes of a zone fetch paths from each other, and only one of them from elsewhere
     #[arg(long, default_value = "", help_heading = "Other caches")]
     zone: String,
-    /// The cache's priority: clients ask the cache with the smallest number first; Nix's public cache has 40
+    /// The cache's priority: clients try the lowest number first; cache.nixos.org has 40
     #[arg(long, value_name = "NUMBER")]
     priority: Option<u32>,
     /// The largest NAR to accept
     #[arg(long, value_name = "SIZE", default_value = "16GiB", help_heading = "Uploads")]
     max_nar_size: Bytes,
-    /// Speak TLS with the identity in this directory, which is that of a server or a node of a cluster; --peer nodes of the
-    /// cluster are then reached with it too
+    /// Serve TLS with the server or node certificate in this directory; it is also used for mTLS to --peer nodes
     #[arg(long, value_name = "DIR", conflicts_with = "certificate", help_heading = "TLS")]
     identity: Option<PathBuf>,
-    /// Speak TLS with the certificates in this PEM file
+    /// Serve TLS with the certificate chain in this PEM file
     #[arg(long, value_name = "FILE", requires = "certificate_key", help_heading = "TLS")]
     certificate: Option<PathBuf>,
-    /// The key to --certificate, a PEM file
+    /// The PEM file with the private key for --certificate
     #[arg(long, value_name = "FILE", requires = "certificate", help_heading = "TLS")]
     certificate_key: Option<PathBuf>,
     #[command(flatten, next_help_heading = "Nix store")]

@@ -15,7 +15,7 @@ pub(super) struct StoreArgs {
     /// The root of the Nix store, if not the machine's own: its paths are in ROOT/nix/store
     #[arg(long, value_name = "ROOT")]
     store_root: Option<PathBuf>,
-    /// The `nix` program to use
+    /// The Nix executable
     #[arg(long, value_name = "PROGRAM", default_value = "nix")]
     nix: PathBuf,
 }

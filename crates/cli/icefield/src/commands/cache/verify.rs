@@ -9,7 +9,7 @@ use crate::command_error::CommandError;
 use crate::output;
 use crate::render::{count, size};
 
-/// Reads all files of a cache's directory and lists damaged ones; exit code 1 if there are any
+/// Checks a cache directory for corrupt files; exits with 1 if there are any
 #[derive(Debug, Args)]
 pub(crate) struct VerifyArgs {
     /// The cache's directory
@@ -19,7 +19,7 @@ pub(crate) struct VerifyArgs {
     /// enough
     #[arg(long, value_name = "KEY", value_parser = public_key)]
     trusted_key: Vec<PublicKey>,
-    /// Move damaged files to .quarantine in the directory, so that they can be pushed again
+    /// Move corrupt files to .quarantine in the directory, so that they can be pushed again
     #[arg(long)]
     repair: bool,
     #[command(flatten)]

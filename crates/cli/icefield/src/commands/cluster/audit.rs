@@ -9,10 +9,9 @@ use crate::args::{ClusterArgs, JsonArgs};
 use crate::command_error::CommandError;
 use crate::{connect, output, render};
 
-/// Shows who changed what, and who was refused
+/// Shows the audit log: changes and denied requests
 ///
-/// Oldest first. Each entry holds the hash of the one before: `icefield cluster audit verify` finds any entry that was changed or left
-/// out.
+/// Oldest first. The entries form a hash chain: `icefield cluster audit verify` detects modified or missing entries.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct AuditArgs {
@@ -27,7 +26,7 @@ pub(crate) struct AuditArgs {
 
 #[derive(Debug, Subcommand)]
 enum AuditCommand {
-    /// Checks the chain of hashes; exit code 0 if it is intact
+    /// Verifies the hash chain; exits with 0 if it is intact
     Verify {
         /// A server's audit.jsonl; without it, the log that the cluster itself keeps
         file: Option<PathBuf>,

@@ -13,10 +13,10 @@ use crate::command_error::CommandError;
 use crate::render::size;
 use crate::{connect, output};
 
-/// Saves the whole state of the cluster to a file
+/// Backs up the cluster state to a file
 ///
-/// `icefield cluster restore` makes a new cluster from it. Secrets and the private key of the certificate authority are encrypted in
-/// it. Only the key in the file of --key-out opens them: keep that file elsewhere.
+/// `icefield cluster restore` creates a new cluster from it. Secrets and the CA's private key are encrypted, and only the key written to
+/// --key-out decrypts them. Store that key separately.
 #[derive(Debug, Args)]
 pub(crate) struct BackupArgs {
     /// The file to write; it must not exist yet

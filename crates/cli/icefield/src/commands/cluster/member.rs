@@ -14,16 +14,16 @@ pub(crate) struct MemberArgs {
 
 #[derive(Debug, Subcommand)]
 enum MemberCommand {
-    /// Lists the servers, the leader, and whether each server answers
+    /// Lists the servers with their Raft roles and reachability
     List {
         #[command(flatten)]
         json: JsonArgs,
     },
-    /// Removes a server; the others must be enough to decide without it
+    /// Removes a server; the remaining ones must still have quorum
     Remove {
         /// The server's name
         name: String,
-        /// Remove it even if too few of the others answer
+        /// Remove it even if too few of the others are reachable for quorum
         #[arg(long)]
         force: bool,
         #[command(flatten)]

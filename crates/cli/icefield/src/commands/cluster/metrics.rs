@@ -14,7 +14,7 @@ use crate::args::{ClusterArgs};
 use crate::command_error::{CommandError};
 use crate::{connect, output};
 
-/// Prints metrics, or sets up a Prometheus for them
+/// Prints metrics, or generates a Prometheus configuration
 #[derive(Debug, Args)]
 pub(crate) struct MetricsArgs {
     #[command(subcommand)]
@@ -23,16 +23,16 @@ pub(crate) struct MetricsArgs {
 
 #[derive(Debug, Subcommand)]
 enum MetricsCommand {
-    /// Prints the metrics of the cluster, of a node, or of a replica itself, as Prometheus gets them
+    /// Prints the metrics of the cluster, a node or a replica, in the Prometheus format
     Show {
         /// A service that declares its metrics, or one of its replicas: web/2
         #[arg(value_name = "SERVICE[/N]")]
         replica: Option<String>,
-        /// A node, with what its replicas use
+        /// A node, including its replicas' resource usage
         #[arg(long, conflicts_with = "replica")]
         node: Option<Name>,
     },
-    /// Writes the configuration of a Prometheus that finds all servers, nodes and services by itself
+    /// Writes a Prometheus configuration that discovers all servers, nodes and services
     Prometheus {
         /// The directory to write prometheus.yml to
         #[arg(long, value_name = "DIR")]

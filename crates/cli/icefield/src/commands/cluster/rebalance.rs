@@ -20,24 +20,22 @@ use crate::{addon, connect, output, render};
 
 /// Moves replicas to make better use of the nodes
 ///
-/// Measured use, traffic and risks count in the cost of a layout. Shows the present cost and the better one, the replicas that
-/// would move, and the room that would be reserved for expected load. Then it asks, and follows until all replicas are healthy.
-/// The cluster moves a few at a time: no service has more replicas unavailable than its
-/// `max_unavailable`. Ctrl-C while following leaves the cluster at work; --stop ends the rebalancing. With --json it prints the
-/// proposal and does nothing more.
+/// The cost of a placement accounts for measured usage, traffic and node risks. Shows the current and proposed costs, the replicas that
+/// would move, and the capacity reserved for forecast load. After confirmation, it waits until all replicas are healthy. Moves respect each
+/// service's `max_unavailable`. Ctrl-C only stops waiting; --stop cancels the rebalancing. With --json, it only prints the proposal.
 #[derive(Debug, Args)]
 pub(crate) struct RebalanceArgs {
-    /// The time to search for a better layout, in seconds; at most 60
+    /// The search time in seconds, at most 60
     #[arg(long, value_name = "S", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=RebalanceRequest::MAX_SECONDS))]
     seconds: u64,
     /// The largest number of replicas to move [default: a tenth of them, and at least 10]
     #[arg(long, value_name = "N")]
     moves: Option<u32>,
-    /// The solver; auto runs search and bifurcation side by side and takes the best valid layout; qaoa runs on this machine,
-    /// and needs the add-on icefield-quantum [default: search]
+    /// The solver; auto runs search and bifurcation in parallel and takes the best valid placement; qaoa runs locally, and needs the
+    /// icefield-quantum add-on [default: search]
     #[arg(long, value_parser = solver(), conflicts_with = "on")]
     solver: Option<SolverArg>,
-    /// Reserve room for the replicas that services with auto() are expected to need within this time
+    /// Reserve capacity for the replicas that auto() services are forecast to need within this time
     #[arg(long, value_name = "TIME", conflicts_with = "on")]
     ahead: Option<Millis>,
     /// Do not ask
@@ -49,7 +47,7 @@ pub(crate) struct RebalanceArgs {
     /// The longest time to follow
     #[arg(long, value_name = "TIME", default_value = "10m")]
     timeout: Millis,
-    /// End the running rebalancing and all reservations; replicas that have moved stay where they are
+    /// Cancel the rebalancing and release all reservations; completed moves are kept
     #[arg(long, exclusive = true)]
     stop: bool,
     #[command(flatten)]

@@ -19,9 +19,10 @@ const DATA_LOSS_WARNING: &str = "This forces a new single-server cluster from th
 If several servers survived, use the one with the highest version (`icefield cluster recover` without --yes shows it).
 Once it runs, join new servers to it.";
 
-/// Makes a new cluster from one server if the others are lost
+/// Recovers from quorum loss, using one surviving server
 ///
-/// Only for the case that most servers are lost at once. The server must be stopped. Its old files are kept beside the directory.
+/// Use this only if a majority of servers is permanently lost. The server must be stopped. Its old files are kept next to the data
+/// directory.
 #[derive(Debug, Args)]
 pub(crate) struct RecoverArgs {
     /// The server's directory
@@ -30,7 +31,7 @@ pub(crate) struct RecoverArgs {
     /// The address and port that the server will listen on
     #[arg(long, value_name = "ADDRESS:PORT")]
     listen: SocketAddr,
-    /// Do it; without --yes the risks are shown, and nothing is changed
+    /// Proceed; without --yes, only the risks are shown
     #[arg(long)]
     yes: bool,
 }

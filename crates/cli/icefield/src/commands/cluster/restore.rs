@@ -10,11 +10,10 @@ use icefield_server::RestoreSecrets;
 use crate::command_error::CommandError;
 use crate::output;
 
-/// Makes a new cluster from a backup
+/// Creates a new cluster from a backup
 ///
-/// Creates the data directory of its first server. Then start the server with the same --name, --listen and --data, and join
-/// others to it. Changes that were made after the backup are not in it. No server of the old cluster may run any more, or
-/// agents would get instructions from both.
+/// Creates the first server's data directory. Then start the server with the same --name, --listen and --data, and join others to it.
+/// Changes made after the backup are lost. Stop all servers of the old cluster first, or agents would obey both (split brain).
 #[derive(Debug, Args)]
 pub(crate) struct RestoreArgs {
     /// The backup
@@ -32,7 +31,7 @@ pub(crate) struct RestoreArgs {
     /// needed if the data directory has the `secrets.key` of the old cluster
     #[arg(long, value_name = "FILE", conflicts_with = "without_secrets")]
     key: Option<PathBuf>,
-    /// Leave out the secrets and the certificate authority: secrets must be set again, and every machine must join again
+    /// Restore without secrets and the CA: secrets must be set again, and every machine must rejoin
     #[arg(long)]
     without_secrets: bool,
 }

@@ -19,11 +19,10 @@ pub(crate) struct SecurityArgs {
 
 #[derive(Debug, Subcommand)]
 enum SecurityCommand {
-    /// Reports the items of the hardening list that are not in place
+    /// Runs the hardening checklist
     ///
-    /// Checks the files and programs of this machine (run it as root on each server and node to see
-    /// all of them), and the cluster if you are logged in as an admin. Changes nothing.
-    /// Exit codes: 0 nothing fails; 1 something does.
+    /// Checks this machine's files and processes (run it as root on each server and node), and the cluster if you are logged in as an
+    /// admin. Changes nothing. Exits with 1 if any check fails, else with 0.
     #[command(verbatim_doc_comment)]
     Check {
         /// Also check this data directory of a server or an agent that is not running; may be given several times

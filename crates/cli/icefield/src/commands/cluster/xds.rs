@@ -48,21 +48,21 @@ const LIMITS: Limits = Limits {
     http2: None,
 };
 
-/// Keeps an Envoy supplied with the routes of a gateway
+/// Serves a gateway's routes to Envoy over xDS
 ///
-/// Serves the gateway's routes and the healthy replicas of its services by xDS, until it is ended. Run it beside each Envoy. It needs
-/// the role viewer and serves no secrets, but it answers whoever reaches it. While no server answers, Envoy keeps what it has.
+/// Serves the gateway's routes and the healthy endpoints of its services until it is stopped. Run it next to each Envoy. It needs the
+/// viewer role and serves no secrets, but does not authenticate its clients. While no server is reachable, Envoy keeps its last config.
 #[derive(Debug, Args)]
 pub(crate) struct XdsArgs {
     /// The gateway
     gateway: ServiceName,
-    /// The address and port at which Envoy asks
+    /// The listen address of the xDS server
     #[arg(long, value_name = "ADDRESS:PORT", default_value = "127.0.0.1:18000")]
     listen: SocketAddr,
-    /// The address at which Envoy listens for visitors
+    /// The address on which Envoy accepts client traffic
     #[arg(long, value_name = "ADDRESS", default_value = "0.0.0.0")]
     address: IpAddr,
-    /// Only print the configuration to start Envoy with
+    /// Only print Envoy's bootstrap configuration
     #[arg(long)]
     bootstrap: bool,
 }

@@ -20,8 +20,8 @@ use crate::{connect, output, push, render};
 
 /// Serves `git push`, and lists the repositories
 ///
-/// A push to the endpoint of any server deploys the branch: `main` is production, and any other one an environment of its own.
-/// docs/push.md has the whole story.
+/// A push to any server's git endpoint deploys the branch: `main` is production, and every other branch gets its own environment. See
+/// docs/push.md.
 #[derive(Debug, Args)]
 pub(crate) struct GitArgs {
     #[command(subcommand)]
@@ -35,15 +35,15 @@ enum GitCommand {
         #[command(flatten)]
         json: JsonArgs,
     },
-    /// Prints the cluster's certificate authority, which git needs for HTTPS unless the endpoints have a certificate of their own
+    /// Prints the cluster's CA certificate, which git needs for HTTPS unless the endpoints use a custom certificate
     Ca,
     Serve(Box<GitServeArgs>),
-    /// Prints the line of authorized_keys for a user's key; it is the AuthorizedKeysCommand of the system's sshd
+    /// Prints the authorized_keys line for a user's key; use it as sshd's AuthorizedKeysCommand
     Keys(SshdKeyArgs),
-    /// Runs the command of a user whom sshd has let in
+    /// Runs the command of a user whom sshd has authenticated
     #[command(hide = true)]
     Shell(SshdKeyArgs),
-    /// Answers one request of an endpoint
+    /// Handles one request for an endpoint
     #[command(hide = true)]
     Session {
         #[command(flatten)]

@@ -17,16 +17,16 @@ use crate::push::BuildSettings;
 /// The options that an endpoint shares with its sessions.
 #[derive(Debug, Clone, Args)]
 pub(super) struct EndpointArgs {
-    /// The directory of the server on this machine. The endpoint uses its certificate
+    /// The local server's data directory. The endpoint uses its certificate
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// The directory for copies of repositories and for what builds keep; by default that of --data, with `-git` added
+    /// The directory for repository clones and build caches [default: --data with the suffix `-git`]
     #[arg(long, value_name = "DIR")]
     work: Option<PathBuf>,
-    /// The network of builds and of fetches from followed repositories
+    /// The network access of builds and GitOps fetches
     #[arg(long, value_enum, default_value_t = BuildNetwork::Outside)]
     build_network: BuildNetwork,
-    /// Speak plain HTTP on this machine, with the token in this file
+    /// Use plain HTTP on loopback, with the token in this file
     #[arg(long, hide = true, value_name = "FILE")]
     pub(super) plain: Option<PathBuf>,
     /// End when the process that started this one ends
@@ -40,9 +40,9 @@ pub(super) struct EndpointArgs {
 enum BuildNetwork {
     /// Other machines, but neither this one's loopback addresses nor a cloud's metadata service
     Outside,
-    /// Everything that this machine reaches
+    /// The host's network, unrestricted
     Host,
-    /// Nothing
+    /// No network
     None,
 }
 

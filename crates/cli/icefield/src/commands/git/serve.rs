@@ -23,8 +23,8 @@ use crate::{connect, dev};
 
 /// Runs the git endpoint of the server on this machine
 ///
-/// It takes pushes, and fetches the branches that the cluster follows. It needs git and bubblewrap, and for builds slirp4netns,
-/// ip, and Nix or Podman. Run one beside every server: they share the repositories and the SSH host key.
+/// Accepts pushes and syncs GitOps sources. Requires git and bubblewrap; builds also need slirp4netns, ip, and Nix or Podman. Run one on
+/// every server: they share the repositories and the SSH host key.
 #[derive(Debug, Args)]
 pub(super) struct GitServeArgs {
     /// Serve SSH at this address
@@ -39,7 +39,7 @@ pub(super) struct GitServeArgs {
     /// The private key of --certificate
     #[arg(long, value_name = "FILE", requires = "certificate")]
     certificate_key: Option<PathBuf>,
-    /// Serve the system's own sshd on this socket. Members of --socket-group can use it, and so be any user
+    /// Accept sessions from the system's sshd on this socket. Members of --socket-group can use it to impersonate any user
     #[arg(long, value_name = "PATH")]
     socket: Option<PathBuf>,
     /// The group of the account that sshd runs the forced command as

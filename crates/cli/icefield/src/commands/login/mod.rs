@@ -13,9 +13,9 @@ use crate::{connect, output};
 
 /// Logs in to a cluster, with a token or single sign-on
 ///
-/// The token is read from standard input if neither --token nor ICEFIELD_TOKEN gives one. A terminal asks for it, and does not
-/// show what you type. If the input is empty, the token of your present login is used again. The token, the servers' URLs and
-/// the cluster's certificates are kept in cluster.json in $ICEFIELD_HOME or ~/.config/icefield. Only you can read that file.
+/// Without --token or ICEFIELD_TOKEN, the token is read from stdin, or from a hidden prompt on a terminal. Empty input reuses your current
+/// token. The token, the server URLs and the CA bundle are saved to cluster.json in $ICEFIELD_HOME or ~/.config/icefield, readable only by
+/// you.
 #[derive(Debug, Args)]
 pub(crate) struct LoginArgs {
     /// The URL of any server; several may be given, separated by commas. Single sign-on defaults to those of your last login

@@ -29,7 +29,7 @@ pub(super) struct SsoLoginArgs {
     /// The fingerprint of the cluster's CA, for the first single sign-on; `icefield auth sso show` prints it
     #[arg(long, value_name = "FINGERPRINT", requires = "flow")]
     ca: Option<Fingerprint>,
-    /// Take this role instead of your highest one
+    /// Assume this role instead of your highest one
     #[arg(long, requires = "flow")]
     role: Option<Role>,
     /// Print the session's token instead of saving it: for ICEFIELD_TOKEN, or `git push` over HTTPS

@@ -13,12 +13,12 @@ use crate::{output};
 /// The key that leaves the console: Ctrl-].
 const ESCAPE: u8 = 0x1d;
 
-/// Connects to the serial console of a virtual machine, which has a root shell; Ctrl-] leaves it
+/// Attaches to a VM's serial console, which has a root shell; Ctrl-] detaches
 #[derive(Debug, Args)]
 pub(super) struct ConsoleArgs {
     /// The machine
     name: Name,
-    /// Print what it has shown since it was switched on, instead
+    /// Print the console output since power-on instead
     #[arg(long)]
     log: bool,
 }

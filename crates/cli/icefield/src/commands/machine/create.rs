@@ -27,10 +27,10 @@ const SYSTEM_MEMORY: u64 = 512 << 20;
 /// The time within which new machines must join.
 const TOKEN_TTL: Millis = Millis::new(24 * 3_600_000);
 
-/// Boots virtual machines of a pool on this computer, until they are nodes
+/// Boots local VMs for a pool, and waits for them to join
 ///
-/// It builds the pool's image, and gives each machine a seed and a disk that holds only its differences from the image. Machines
-/// that exist already count, and are switched on if they are off. They keep running when the command ends.
+/// Builds the pool's image, and gives each machine a seed and a copy-on-write disk. Existing machines count towards the total, and are
+/// started if they are off. They keep running after the command exits.
 ///
 /// Each machine has the pool's CPUs, and its memory with 512 MiB more for the system.
 ///
@@ -45,10 +45,10 @@ pub(super) struct CreateArgs {
     /// The number of the pool's machines on this computer; by default all that it declares
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     count: Option<u32>,
-    /// The place where the machines run
+    /// The hypervisor
     #[arg(long, value_enum, default_value = "qemu")]
     on: Hypervisor,
-    /// The way in which machines get their seeds; several are used in turn
+    /// The seed delivery method; several are assigned round-robin
     #[arg(long, value_enum, value_name = "FORM", value_delimiter = ',', default_value = "volume")]
     seed: Vec<SeedChoice>,
     /// The size of each disk
@@ -59,13 +59,13 @@ pub(super) struct CreateArgs {
     /// Emulate the machines even where KVM exists
     #[arg(long)]
     emulate: bool,
-    /// Return once the machines are switched on
+    /// Return once the machines are powered on
     #[arg(long)]
     no_wait: bool,
-    /// The longest time to wait for them
+    /// The timeout for the machines to join
     #[arg(long, value_name = "TIME", default_value = "15m")]
     timeout: Millis,
-    /// Further options for QEMU, which the new machines keep
+    /// Extra QEMU arguments, saved with the new machines
     #[arg(last = true, value_name = "OPTION")]
     qemu: Vec<String>,
     #[command(flatten)]
@@ -86,9 +86,9 @@ enum SeedChoice {
     Kernel,
     /// A URL as the DMI serial number. Other users of this computer can see it, and fetch the seed until the machine has joined
     Serial,
-    /// A credential of systemd in an SMBIOS string
+    /// A systemd credential in an SMBIOS string
     Smbios,
-    /// A credential of systemd in QEMU's firmware configuration
+    /// A systemd credential in QEMU's firmware configuration
     FwCfg,
 }
 

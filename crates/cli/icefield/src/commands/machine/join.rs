@@ -26,12 +26,12 @@ const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::fro
 /// The pause after the cluster has refused the machine. Each refusal is an entry of its audit log.
 const REJECTION_BACKOFF: Duration = Duration::from_secs(30);
 
-/// Makes this machine a node by its seed, and runs its agent; images do this at boot
+/// Joins this machine using its seed, and runs the agent; images do this at boot
 ///
-/// It looks for the seed in the credential icefield.seed of systemd, at the URL on the kernel's command line or in the DMI serial
-/// number, and in /etc/icefield/seed.json. It sets the host name, the address, the SSH keys and a clock that is far off. It waits
-/// as long as something is missing, and says what that is in its log and on the console. With the seed of a Kubernetes machine, it
-/// runs kubeadm instead of an agent, and then exits with 6.
+/// Looks for the seed in the systemd credential icefield.seed, at a URL on the kernel command line or in the DMI serial number, and in
+/// /etc/icefield/seed.json. Sets the hostname, address and SSH keys, and corrects large clock skew. While something is missing, it retries
+/// and reports the reason in its log and on the console. With a Kubernetes seed, it runs kubeadm instead of an agent, and then exits with
+/// 6.
 #[derive(Debug, Args)]
 pub(super) struct JoinArgs {
     /// The file with the seed
@@ -40,10 +40,10 @@ pub(super) struct JoinArgs {
     /// The directory for the agent's state
     #[arg(long, value_name = "DIR", default_value = AGENT_DATA)]
     data: PathBuf,
-    /// The address of replicas, if not the seed's or the one that leads to the servers
+    /// The address for replicas [default: the seed's, else the one that routes to the servers]
     #[arg(long)]
     address: Option<IpAddr>,
-    /// The port of the agent's API; its cache has the next one. With 0, both are any free ones
+    /// The agent API port; the cache uses the next one. 0 picks free ports for both
     #[arg(long, default_value_t = AGENT_PORT, value_parser = clap::value_parser!(u16).range(..65_535))]
     port: u16,
     /// Leave the machine's host name, network, resolver, firewall, SSH keys and clock alone
@@ -52,7 +52,7 @@ pub(super) struct JoinArgs {
     /// The directory with the machine's DMI data
     #[arg(long, hide = true, value_name = "DIR", default_value = "/sys/class/dmi/id")]
     dmi: PathBuf,
-    /// Further options for `icefield agent`
+    /// Extra arguments for `icefield agent`
     #[arg(last = true, value_name = "OPTION")]
     agent: Vec<OsString>,
 }

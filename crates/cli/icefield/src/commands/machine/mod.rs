@@ -19,10 +19,10 @@ pub(super) use self::seed::server_urls;
 use crate::args::{ClusterArgs, JsonArgs};
 use crate::command_error::CommandError;
 
-/// Makes machines in clouds or here, and gives them their identity
+/// Provisions cloud machines and local VMs, and builds images
 ///
-/// All machines of a pool boot the same image (`icefield machine image build`). Each becomes a particular node by its seed: a name, an
-/// address, a host key and a join token.
+/// All machines of a pool boot the same image (`icefield machine image build`). Each gets its identity from a seed: a name, an address, a
+/// host key and a join token.
 #[derive(Debug, Args)]
 pub(crate) struct MachineArgs {
     #[command(subcommand)]
@@ -40,12 +40,12 @@ enum MachineCommand {
         json: JsonArgs,
     },
     Console(console::ConsoleArgs),
-    /// Cuts the power of a virtual machine; its disk stays
+    /// Powers off a VM, and keeps its disk
     Stop {
         /// The machine
         name: Name,
     },
-    /// Switches a virtual machine on again, with its network and its own cluster if they are gone
+    /// Starts a VM, and its network and local cluster if they are down
     Start {
         /// The machine
         name: Name,

@@ -26,10 +26,10 @@ use crate::{connect, output};
 /// serial number. DIR/known_hosts has the host keys. Seeds are secrets until their machines have joined.
 #[derive(Debug, Args)]
 pub(super) struct SeedArgs {
-    /// A pool of the cluster; or one node, whose present machine is then replaced
+    /// A pool; or a single node, whose current machine is then replaced
     #[arg(value_name = "POOL|NODE")]
     name: Name,
-    /// The declaration, for a pool of Kubernetes machines: no cluster of Icefield knows those
+    /// The config file, for a pool of Kubernetes machines, which no Icefield cluster knows about
     #[arg(long, conflicts_with_all = ["shared", "ttl"])]
     file: Option<PathBuf>,
     /// Set the value that var("NAME") has in --file; may be given several times
@@ -44,7 +44,7 @@ pub(super) struct SeedArgs {
     /// The directory for the seeds
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
-    /// The time within which the machines must join: seven days at most
+    /// The lifetime of the join token, at most seven days
     #[arg(long, value_name = "TIME", default_value = "24h")]
     ttl: Millis,
     /// The URL at which machines reach `icefield machine serve`
@@ -61,7 +61,7 @@ pub(super) struct SeedArgs {
     /// The interface for that address
     #[arg(long, value_name = "NAME", default_value = "eth0", requires = "address", help_heading = "Network")]
     interface: Interface,
-    /// The default router
+    /// The default gateway
     #[arg(long, value_name = "ADDRESS", requires = "address", help_heading = "Network")]
     gateway: Option<IpAddr>,
     /// A DNS resolver; may be given several times

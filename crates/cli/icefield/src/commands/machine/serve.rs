@@ -10,11 +10,10 @@ use crate::daemon::{log_to_stderr, shutdown_signal};
 use crate::open_files::raise_file_limit;
 use crate::{connect, output};
 
-/// Hands out the seeds of a directory by HTTP, to machines that boot with their URLs
+/// Serves seeds over HTTP to booting machines
 ///
-/// Each seed has a secret URL, and is handed out until its token expires, or until the one machine that it is for has joined by
-/// that URL. Machines that have joined do not ask again. cloud-init speaks plain HTTP here, so listen
-/// only on a network that strangers cannot read.
+/// Each seed has a secret URL, and is served until its token expires, or until its single machine has joined through that URL. Machines do
+/// not fetch it again after joining. cloud-init uses plain HTTP here, so listen only on a trusted network.
 #[derive(Debug, Args)]
 pub(super) struct ServeSeedsArgs {
     /// The directory that `icefield machine seed` wrote

@@ -9,12 +9,12 @@ use crate::command_error::CommandError;
 use crate::commands::{apply, node};
 use crate::{output, render};
 
-/// Moves all replicas away from a node, and places no new ones there
+/// Cordons a node and evicts its replicas
 ///
-/// First shows where each replica goes, which ones will be down, and which cannot leave and why. Replicas whose data is on the
-/// node are down until `icefield node uncordon`, so it asks before it stops any. Only as many replicas of a service leave at a
-/// time as it can spare (`max_unavailable`), and each waits until there is room for it elsewhere. Those with volumes and those
-/// of daemons are stopped last. With --wait the exit code is 0 when the node is empty, and 4 when --timeout is over.
+/// First shows where each replica goes, which will be down, and which cannot be evicted and why. Replicas with local volumes stay down
+/// until `icefield node uncordon`, so stopping them needs confirmation. Evictions respect each service's `max_unavailable`, and wait for
+/// capacity elsewhere. Replicas with volumes and daemons are stopped last. With --wait, exits with 0 when the node is empty, and with 4
+/// when --timeout expires.
 #[derive(Debug, Args)]
 pub(crate) struct DrainArgs {
     /// The node
@@ -25,13 +25,13 @@ pub(crate) struct DrainArgs {
     /// With --dry-run: print JSON with stable field names; `schema` is the version of the format
     #[arg(long, requires = "dry_run")]
     json: bool,
-    /// Do not ask, even if replicas will be down
+    /// Skip the confirmation prompt, even if replicas will be down
     #[arg(short, long)]
     yes: bool,
-    /// Follow the drain until nothing runs on the node any more, and say what it waits for
+    /// Wait until the node is empty, and show progress
     #[arg(long)]
     wait: bool,
-    /// The longest time to follow; the drain goes on after that [default: as long as it takes]
+    /// The maximum time to wait; the drain continues afterwards [default: no limit]
     #[arg(long, value_name = "TIME", requires = "wait")]
     timeout: Option<Millis>,
 }

@@ -15,7 +15,7 @@ use crate::command_error::{CommandError};
 use crate::commands::{apply};
 use crate::{connect, output, render};
 
-/// Lists, drains, rolls back or removes nodes
+/// Inspects, drains, rolls back or removes nodes
 #[derive(Debug, Args)]
 pub(crate) struct NodeArgs {
     #[command(subcommand)]
@@ -26,7 +26,7 @@ pub(crate) struct NodeArgs {
 enum NodeCommand {
     /// Lists the nodes
     List {
-        /// Show their clocks: source, offset, error bound, and the grade that placement goes by
+        /// Show their clocks: source, offset, error bound, and the grade used for scheduling
         #[arg(long)]
         clocks: bool,
         #[command(flatten)]
@@ -37,17 +37,17 @@ enum NodeCommand {
     Show(show::ShowArgs),
     Diff(diff::DiffArgs),
     Drain(drain::DrainArgs),
-    /// Places no new replicas on a node; it keeps those that it has
+    /// Marks a node unschedulable; its replicas keep running
     Cordon {
         /// The node
         node: Name,
     },
-    /// Places replicas on a node again
+    /// Marks a node schedulable again
     Uncordon {
         /// The node
         node: Name,
     },
-    /// Shows the NixOS systems that a node was to run, and the outcome of each
+    /// Shows the NixOS systems deployed to a node, and the outcome of each
     History {
         /// The node
         node: Name,
@@ -56,24 +56,23 @@ enum NodeCommand {
         #[command(flatten)]
         stale: StaleArgs,
     },
-    /// Returns a node to the last NixOS system that worked on it
+    /// Rolls a node back to its last good NixOS system
     ///
-    /// The node keeps that system until its base gets another one. `icefield rollout undo base/NAME` returns all nodes of a
-    /// base.
+    /// The node keeps that system until its base changes. `icefield rollout undo base/NAME` rolls back all nodes of a base.
     Rollback {
         /// The node
         node: Name,
     },
     /// Removes a node that is lost, or drained and empty
     ///
-    /// Replicas that have volumes on it start elsewhere with empty ones. The node joins again when its agent is restarted.
+    /// Replicas with volumes on it wait for their data until `icefield volume release`. The node joins again when its agent is restarted.
     Remove {
         /// The node
         node: Name,
         /// Remove the node in any state; its replicas move elsewhere at once
         #[arg(long)]
         force: bool,
-        /// Do not ask, even if replicas will start without their data
+        /// Skip the confirmation prompt, even if replicas have data on the node
         #[arg(short, long)]
         yes: bool,
     },

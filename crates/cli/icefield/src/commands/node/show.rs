@@ -11,8 +11,8 @@ use crate::{connect, output};
 
 /// Shows the whole configuration of a node
 ///
-/// Without --target, this is the node's present generation as its agent gets it, in JSON. With --target, it is the files that
-/// `icefield compile` writes, with the store paths of everything that was built. Each file begins with a line that names it.
+/// Without --target, prints the node's current generation as JSON, as its agent receives it. With --target, prints the files that `icefield
+/// compile` writes, with the store paths of all build results. Each file starts with a header line.
 #[derive(Debug, Args)]
 pub(crate) struct ShowArgs {
     /// The node

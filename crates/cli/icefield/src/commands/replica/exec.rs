@@ -13,10 +13,10 @@ use crate::args::{ClusterArgs};
 use crate::command_error::{CommandError};
 use crate::{connect, output};
 
-/// Runs a command beside a running replica
+/// Runs a command in a replica's environment
 ///
-/// The command runs on the replica's node, as its user, in its working directory, with its environment, secrets and limits. It ends with
-/// this one, and so does everything that it has started. The exit code is the command's; 128 + N if signal N ended it, and 127 if it
+/// The command runs on the replica's node, as its user, in its working directory, with its environment, secrets and limits. The command and
+/// its children are killed when `icefield exec` exits. The exit code is the command's; 128 + N if it was killed by signal N, and 127 if it
 /// could not be started.
 ///
 ///   icefield exec web/3 -- ls -l             one replica
@@ -28,10 +28,10 @@ pub(crate) struct ExecArgs {
     /// A replica, or a service of which any healthy replica will do
     #[arg(value_name = "SERVICE[/N]")]
     replica: String,
-    /// Pass standard input on to the command
+    /// Pass stdin to the command
     #[arg(short, long)]
     interactive: bool,
-    /// Give the command a terminal, if this one has one
+    /// Allocate a TTY, if run from a terminal
     #[arg(short, long)]
     tty: bool,
     /// The program and its arguments

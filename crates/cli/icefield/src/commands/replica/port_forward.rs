@@ -15,10 +15,10 @@ use crate::args::{ClusterArgs};
 use crate::command_error::{CommandError};
 use crate::{connect, output};
 
-/// Makes a port of a replica reachable on this machine
+/// Forwards a local port to a replica
 ///
-/// Listens on 127.0.0.1 until Ctrl-C, and passes each TCP connection on to the replica, through the cluster. If the replica is replaced,
-/// new connections go to another one. Only ports that the service declares can be reached.
+/// Listens on 127.0.0.1 until Ctrl-C, and tunnels each TCP connection through the cluster. If the replica is replaced, new connections go
+/// to another one. Only ports that the service declares can be reached.
 ///
 ///   icefield port-forward db sql           on a free port, which it shows
 ///   icefield port-forward web/3 8080:http  on port 8080
@@ -28,7 +28,7 @@ pub(crate) struct PortForwardArgs {
     /// A replica, or a service of which any healthy replica will do
     #[arg(value_name = "SERVICE[/N]")]
     replica: String,
-    /// The name or the number of a port of the service, after the port to listen on
+    /// The service's port, by name or number, optionally prefixed with the local port
     #[arg(value_name = "[LOCAL:]PORT")]
     port: String,
 }

@@ -13,7 +13,7 @@ use crate::commands::status::unknown_service;
 use crate::render::{LiveText, Top};
 use crate::{connect, output};
 
-/// Shows the CPU time and memory that replicas use
+/// Shows CPU and memory usage
 ///
 /// On a terminal, it is refreshed every two seconds until Ctrl-C. Otherwise it measures for one second, and prints the result once.
 /// CPU is in cores: 250m is a quarter of one.

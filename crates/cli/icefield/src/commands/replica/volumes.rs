@@ -30,7 +30,7 @@ pub(crate) struct VolumeImportArgs {
     replica: String,
     /// The file to read; - for standard input
     file: PathBuf,
-    /// Delete the data that the replica has
+    /// Overwrite the replica's existing data
     #[arg(long)]
     replace: bool,
 }

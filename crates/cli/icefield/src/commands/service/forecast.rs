@@ -6,10 +6,10 @@ use crate::args::{ClusterArgs, JsonArgs};
 use crate::command_error::{CommandError};
 use crate::{connect, output, render};
 
-/// Draws the expected load of a service with auto()
+/// Charts the load forecast of an autoscaled service
 ///
-/// Load is counted in the replicas that it needs. The chart has the last day and, once two days were alike, the next one. `icefield
-/// events --kind scale` has the reason of each change.
+/// Load is expressed as the number of replicas needed. The chart shows the last day and, once two days show a similar pattern, the next.
+/// `icefield events --kind scale` gives the reason for each change.
 #[derive(Debug, Args)]
 pub(crate) struct ForecastArgs {
     /// The service

@@ -6,10 +6,10 @@ use crate::args::{ClusterArgs, JsonArgs};
 use crate::command_error::{CommandError};
 use crate::{connect, output, render};
 
-/// Shows what each rule for scaling would have done
+/// Backtests autoscaling policies against a service's history
 ///
-/// Runs the service's own history through a fixed number, the rules of other autoscalers, and auto(), and proposes the cheapest that has
-/// met its objective. It changes nothing. Beyond the last 24 hours, the history has only the means of half hours.
+/// Compares a fixed replica count, the policies of other autoscalers, and auto(), and recommends the cheapest that meets the SLO. Changes
+/// nothing. History older than 24 hours has only half-hour averages.
 #[derive(Debug, Args)]
 pub(crate) struct ReplayArgs {
     /// The service

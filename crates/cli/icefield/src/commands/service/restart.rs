@@ -12,11 +12,11 @@ use crate::commands::naming::{full_name, split};
 use crate::commands::rollout::{explained};
 use crate::{connect};
 
-/// Restarts the replicas of a service, a few at a time
+/// Performs a rolling restart of a service
 ///
-/// Nothing else changes: the replicas keep their revision, their nodes and their volumes. As many are taken down at once as the
-/// service's `update` allows, and each must be healthy before the next. SERVICE/N is restarted at once, even while a rollout is
-/// under way. Follows until the restart is done, with the exit codes of `icefield apply`.
+/// Replicas keep their revision, nodes and volumes. The service's `update` policy limits how many restart at once, and each must become
+/// healthy before the next. SERVICE/N restarts immediately, even during a rollout. Waits for completion, with the exit codes of `icefield
+/// apply`.
 #[derive(Debug, Args)]
 pub(crate) struct RestartArgs {
     /// The service, or one of its replicas: `web`, `web/3`

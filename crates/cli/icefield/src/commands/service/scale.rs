@@ -12,10 +12,10 @@ use crate::{connect, output, render};
 
 /// Changes the number of replicas of a service
 ///
-/// The file stays as it is. The number holds until the one in the file changes: applying the same file again keeps it, and
-/// `icefield plan` says so.
+/// The file is not modified. The override lasts until the replica count in the file changes: reapplying the same file keeps it, and
+/// `icefield plan` shows it.
 ///
-/// Follows until the replicas are healthy, with the exit codes of `icefield apply`.
+/// Waits until the replicas are healthy, with the exit codes of `icefield apply`.
 #[derive(Debug, Args)]
 pub(crate) struct ScaleArgs {
     /// The service
@@ -23,7 +23,7 @@ pub(crate) struct ScaleArgs {
     /// The number of replicas
     #[arg(required_unless_present = "reset")]
     replicas: Option<u32>,
-    /// Return to the number in the file
+    /// Revert to the replica count in the file
     #[arg(long, conflicts_with = "replicas")]
     reset: bool,
     /// Go on even if some replicas fit nowhere

@@ -6,16 +6,16 @@ use crate::args::{ClusterArgs, JsonArgs};
 use crate::command_error::{CommandError};
 use crate::{connect, output, render};
 
-/// Shows how well services do, and their error budgets
+/// Shows the SLIs, SLOs and error budgets of services
 ///
-/// A service is available while it has a healthy replica. Requests are counted for services that declare their metrics. START is the
-/// time from a node's order to a healthy replica, and JITTER that of the network between its nodes and others.
+/// A service is available while it has a healthy replica. Requests are counted for services that declare their metrics. START is the time
+/// from assignment to a node until the replica is healthy. JITTER is the network jitter between its nodes and others.
 #[derive(Debug, Args)]
 pub(crate) struct SloArgs {
     /// Only this service
     #[arg(value_name = "SERVICE")]
     service: Option<String>,
-    /// The time to look back, up to 30d. Objectives have their own windows
+    /// The lookback period, up to 30d. SLOs have their own windows
     #[arg(long, value_name = "DURATION", default_value = "24h")]
     since: Millis,
     #[command(flatten)]

@@ -23,17 +23,17 @@ use crate::{connect, output};
 /// The exit code after a failed upgrade, as after a failed rollout.
 const FAILED: u8 = 3;
 
-/// Brings all servers and agents to another version, by SSH
+/// Performs a rolling upgrade of servers and agents over SSH
 ///
-/// The servers are first, one at a time and the leader last; then the other nodes, a few at a time. Replicas keep running. If a
-/// machine does not come up, it goes back, and so do those that were upgraded before it; the exit code is then 3. Servers stay
-/// once all of them have run the new version, because an older one cannot read their data from then on. A machine that this
-/// command loses contact with goes back by itself.
+/// Servers go first, one at a time and the leader last; then the other nodes, in batches. Replicas keep running. If a machine does not
+/// become healthy, it and all machines upgraded before it are rolled back, and the exit code is 3. Servers are not rolled back once all
+/// have run the new version, because the old one can no longer read their data. A machine that loses contact with this command rolls back
+/// automatically.
 ///
-/// It is for machines with /usr/local/bin/icefield: those of `icefield install`, and those of images of a root file system.
+/// Applies to machines with /usr/local/bin/icefield: those set up by `icefield install`, or booted from a root file system image.
 #[derive(Debug, Args)]
 pub(crate) struct UpgradeArgs {
-    /// The program of the new version; by default the running one
+    /// The new binary [default: the running one]
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
     /// Upgrade only the machine of this server or node; may be given several times
@@ -42,13 +42,13 @@ pub(crate) struct UpgradeArgs {
     /// The number of nodes that are upgraded at a time, after the first machine
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=500))]
     parallel: u16,
-    /// The time for which a machine must do well
+    /// The minimum time that a machine must stay healthy
     #[arg(long, value_name = "TIME", default_value = "10s")]
     healthy_for: Millis,
-    /// The time within which it must begin to. A node whose agent is gone for 30s is lost
+    /// The deadline for a machine to become healthy. A node is lost once its agent is down for 30s
     #[arg(long, value_name = "TIME", default_value = "20s")]
     deadline: Millis,
-    /// The user for SSH. Others than root need sudo without a password
+    /// The SSH user; anyone but root needs passwordless sudo
     #[arg(long, value_name = "USER", default_value = "root")]
     ssh_user: String,
     #[command(flatten)]

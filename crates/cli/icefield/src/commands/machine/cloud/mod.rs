@@ -35,10 +35,10 @@ use crate::source::{Evaluated, Source};
 struct CloudArgs {
     #[command(flatten)]
     source: SourceArgs,
-    /// The program; by default tofu, or else terraform
+    /// The executable [default: tofu, else terraform]
     #[arg(long, env = "ICEFIELD_TERRAFORM", value_name = "PROGRAM")]
     terraform: Option<PathBuf>,
-    /// Make this machine again, with the present image; may be given several times
+    /// Recreate this machine with the current image; may be repeated
     #[arg(long, value_name = "NAME|POOL")]
     replace: Vec<Name>,
     /// The kubeconfig for draining and awaiting the workers of a Kubernetes cluster that the file does not declare
@@ -46,9 +46,9 @@ struct CloudArgs {
     kubeconfig: Option<PathBuf>,
 }
 
-/// Shows what would change in the clouds
+/// Shows planned changes to cloud resources
 ///
-/// Asks OpenTofu or Terraform, and changes nothing. Exits with 0 if all is as declared, and with 2 if there are changes.
+/// Runs an OpenTofu or Terraform plan, and changes nothing. Exits with 0 if everything is up to date, and with 2 if there are changes.
 #[derive(Debug, Args)]
 pub(super) struct CloudPlanArgs {
     #[command(flatten)]
@@ -57,10 +57,10 @@ pub(super) struct CloudPlanArgs {
     json: JsonArgs,
 }
 
-/// Makes the machines and other resources of clouds that a file declares
+/// Provisions the cloud machines and resources that a file declares
 ///
-/// Shows the plan, asks, and has OpenTofu or Terraform carry it out. New machines get their seeds, and are awaited until they have
-/// joined. Machines are drained before they are destroyed, and replaced a few at a time. After a failure, the same command goes on.
+/// Shows the plan, asks for confirmation, and applies it with OpenTofu or Terraform. Seeds new machines and waits for them to join.
+/// Machines are drained before they are destroyed, and replaced in batches. After a failure, run the same command to resume.
 #[derive(Debug, Args)]
 pub(super) struct CloudApplyArgs {
     #[command(flatten)]
@@ -74,10 +74,10 @@ pub(super) struct CloudApplyArgs {
     /// The number of machines that are replaced at a time
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..))]
     parallel: u16,
-    /// The longest time to wait for a drain, and for machines to join
+    /// The timeout for drains, and for machines to join
     #[arg(long, value_name = "TIME", default_value = "15m")]
     timeout: Millis,
-    /// Do not wait for new machines to join. Replacements are awaited nevertheless
+    /// Do not wait for new machines to join, except for replacements
     #[arg(long)]
     no_wait: bool,
     #[command(flatten)]
