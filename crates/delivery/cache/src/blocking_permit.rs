@@ -7,16 +7,16 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc::error::{SendTimeoutError, TrySendError};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
-/// The permission to let a thread wait for a client. It holds a permit of all clients and one of this client. There are
-/// fewer permits than threads, because other work needs threads as well.
+/// A permit to block a thread on a slow client. It combines a global and a per-client semaphore permit. There are fewer permits than
+/// blocking threads, so that other work is not starved.
 pub(crate) struct BlockingPermit {
-    /// The longest time for which the client may read nothing.
+    /// The time after which a client that reads nothing times out.
     stall_timeout: Duration,
     progress: ReadProgress,
     _permits: [OwnedSemaphorePermit; 2],
 }
 
-/// Counts the pieces that a client has read, while a large part of a response is being sent.
+/// Counts the chunks that a client has read, to tell a slow client from a stalled one.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ReadProgress(Arc<AtomicU64>);
 
@@ -32,16 +32,15 @@ impl BlockingPermit {
         Self { stall_timeout, progress: ReadProgress::default(), _permits: permits }
     }
 
-    /// Returns the counter that must be informed when the client reads something.
+    /// Returns the counter to increment whenever the client reads a chunk.
     pub(crate) fn progress(&self) -> ReadProgress {
         self.progress.clone()
     }
 
-    /// Passes the next part of a response on. If the channel is full, this thread waits as long as the client keeps
-    /// reading.
+    /// Sends the next part of a response. If the channel is full, blocks for as long as the client makes progress.
     ///
     /// # Errors
-    /// The client has gone, or reads nothing.
+    /// The client disconnected or stalled.
     pub(crate) fn send<T>(&self, to: &mpsc::Sender<T>, next: T) -> io::Result<()> {
         let mut next = match to.try_send(next) {
             Ok(()) => return Ok(()),

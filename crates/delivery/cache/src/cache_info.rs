@@ -3,20 +3,19 @@ use std::str::FromStr;
 
 use crate::store_path::{InvalidStorePath, StoreDir};
 
-/// The cache's description of itself: the text of `nix-cache-info`.
+/// The contents of `nix-cache-info`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CacheInfo {
     /// The store directory of its paths.
     pub store_dir: StoreDir,
     /// True if clients may ask for many paths at once.
     pub want_mass_query: bool,
-    /// The priority among several caches. Clients ask the one with the smallest number first; Nix's public cache has
-    /// 40.
+    /// The substituter priority. Lower values are queried first; cache.nixos.org has 40.
     pub priority: u32,
 }
 
 impl Default for CacheInfo {
-    /// Returns a priority before that of the public cache, because this one is closer.
+    /// Takes priority over cache.nixos.org, because this cache is closer.
     fn default() -> Self {
         Self { store_dir: StoreDir::default(), want_mass_query: true, priority: 30 }
     }

@@ -7,7 +7,7 @@ use crate::hash::{Hash, Hasher};
 use crate::nar::{Event, Listing, Parser};
 use crate::narinfo::NarInfo;
 
-/// The most memory that xz may use for its dictionary, in bytes. Files made by Nix need a tenth of it.
+/// The memory limit of the xz decoder, in bytes. Files compressed by Nix need a tenth of it.
 const XZ_MEMORY_LIMIT: u64 = 80 << 20;
 /// The number of bytes by which a compressed file may exceed its NAR, in addition to an eighth of the NAR's largest
 /// size. Data may not compress, and the format itself needs space. Without a limit, some formats could hide any amount
@@ -63,8 +63,8 @@ mod as_text {
     }
 }
 
-/// Checks the file of a NAR while it is received: hashes it, decompresses it, hashes the NAR and parses it. Its memory
-/// use depends only on the compression, not on the size of the file.
+/// A streaming verifier for NAR files: hashes the file, decompresses it, then hashes and parses the NAR. Memory use depends on the
+/// compression format, not on the file size.
 pub(crate) struct Checker {
     hasher: Hasher,
     size: u64,
@@ -136,7 +136,7 @@ impl Checker {
         }
     }
 
-    /// Takes the next bytes of the file.
+    /// Feeds the next bytes of the file.
     ///
     /// # Errors
     /// They cannot be decompressed, they are not part of a valid NAR, or the file or the NAR is too large.

@@ -21,7 +21,7 @@ impl Compression {
         !matches!(self, Self::Other(_))
     }
 
-    /// Returns the ending of the file's name after `.nar`.
+    /// Returns the file extension that follows `.nar`.
     pub fn extension(&self) -> &str {
         match self {
             Self::None => "",

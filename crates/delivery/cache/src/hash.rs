@@ -87,7 +87,7 @@ impl FromStr for Hash {
     }
 }
 
-/// Computes a [`Hash`] piece by piece.
+/// Computes a [`Hash`] incrementally.
 #[derive(Clone)]
 pub(crate) struct Hasher(Context);
 

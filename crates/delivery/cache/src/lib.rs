@@ -3,9 +3,9 @@
 //!
 //! # Invariants of packages
 //!
-//! - The state, specs and plans contain only the names of packages. A name is the hash of the contents, so every copy can be checked,
-//!   whoever sends it. That is why packages are NARs: nodes exchange them like closures.
-//! - An apply is accepted only when a majority of the servers has its packages. A server that lacks one gets it from the others.
+//! - The cluster state, specs and node configs contain only package names. Names are content hashes, so every copy can be verified
+//!   regardless of its sender. Packages are NARs so that nodes can exchange them like closures.
+//! - An apply is accepted only once a quorum of servers has its packages. A server that lacks one fetches it from the others.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 

@@ -37,7 +37,7 @@ pub struct NarInfo {
     pub ca: Option<String>,
 }
 
-/// The errors of a text that is not a narinfo.
+/// An error parsing a narinfo.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidNarInfo {
     /// A line is not `Name: value`.
@@ -61,12 +61,12 @@ pub enum InvalidNarInfo {
     /// A signature cannot be read.
     #[error(transparent)]
     Signature(#[from] InvalidKey),
-    /// The URL of the NAR leads out of the cache.
+    /// The NAR URL points outside the cache.
     #[error("invalid NAR URL {0:?}: must be a relative path inside the cache")]
     Url(String),
 }
 
-/// The largest size of a narinfo, in bytes. It has room for tens of thousands of references.
+/// The maximum size of a narinfo, in bytes: enough for tens of thousands of references.
 pub const MAX_NARINFO_SIZE: usize = 4 << 20;
 
 impl NarInfo {
@@ -112,7 +112,7 @@ impl NarInfo {
     }
 }
 
-/// True if a text can be the name of a NAR's file. Such a name cannot lead to another directory.
+/// True if `text` is a valid NAR file name, which rules out path traversal.
 pub(crate) fn is_file_name(text: &str) -> bool {
     (1..=255).contains(&text.len())
         && !text.starts_with('.')
@@ -163,7 +163,7 @@ impl fmt::Display for NarInfo {
     }
 }
 
-/// The texts of all fields.
+/// The unparsed field values.
 #[derive(Default)]
 struct Fields<'a> {
     path: Option<&'a str>,
@@ -363,7 +363,7 @@ CA: text:sha256:1md7nfiwhigx1741y6n0cf0gcznbhhh2d6i5mkrmjhyp6f8389my
             }
         }
 
-        /// A narinfo with some changed letters is rejected, or stays the same when it is written and read again.
+        /// A mutated narinfo is either rejected or round-trips.
         #[test]
         fn a_changed_narinfo_is_refused_or_means_one_thing(
             changes in proptest::collection::vec((any::<proptest::sample::Index>(), "[ -~\n\r:/é]{0,3}"), 1..6),

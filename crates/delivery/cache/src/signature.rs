@@ -27,7 +27,7 @@ pub struct SecretKey {
     pair: Ed25519KeyPair,
 }
 
-/// The reasons why a key or a signature cannot be read.
+/// An error parsing or generating a key or signature.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidKey {
     /// The name is missing or invalid.
@@ -66,7 +66,7 @@ fn check_name(what: &'static str, name: &str) -> Result<(), InvalidKey> {
 }
 
 impl Signature {
-    /// Returns the name of the key that has supposedly made the signature.
+    /// Returns the name of the key that the signature claims to be from.
     pub fn key(&self) -> &str {
         &self.name
     }

@@ -5,12 +5,11 @@ use std::sync::Arc;
 use crate::hash::Hash;
 use crate::nix32;
 
-/// The directory that is part of every store path, usually `/nix/store`. On this machine, the files may be in another
-/// directory.
+/// The logical store directory, usually `/nix/store`. The physical location may differ.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoreDir(Arc<str>);
 
-/// The 32 letters at the beginning of a store path's name. Caches look up paths by them.
+/// The 32-character hash part of a store path, which caches use as the lookup key.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct PathHash([u8; 32]);
 

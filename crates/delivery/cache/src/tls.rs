@@ -10,7 +10,7 @@ pub enum InvalidCertificate {
     /// The text is not in PEM format.
     #[error("invalid PEM file: {0}")]
     Pem(#[from] pem::PemError),
-    /// The file does not contain one.
+    /// The PEM file lacks the named item.
     #[error("no {0} found in the PEM file")]
     Missing(&'static str),
     /// TLS rejects it.

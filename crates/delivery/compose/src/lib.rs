@@ -1,4 +1,4 @@
-//! Turns the files of other tools into declarations, with a note on everything that is changed or left out.
+//! Converts other tools' files to Icefield configuration, with a note for everything that is changed or skipped.
 //!
 //! The Kubernetes add-on builds its importer on [`yaml`] and [`starlark`].
 

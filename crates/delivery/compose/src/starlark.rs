@@ -1,4 +1,5 @@
-//! Writes Starlark. Imported text reaches the declaration only through [`quote`], [`block`], [`comment`] and [`valid_name`].
+//! Generates Starlark. To prevent injection, imported text reaches the output only through [`quote`], [`block`], [`comment`] and
+//! [`valid_name`].
 
 /// The width at which lists and comments are broken into lines.
 const WIDTH: usize = 100;

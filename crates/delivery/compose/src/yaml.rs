@@ -6,7 +6,7 @@ use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 
 use crate::starlark::one_line;
 
-/// A YAML value. Numbers and truth values are kept as text.
+/// A YAML value. Numbers and booleans are kept as strings.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub enum Yaml {
     /// A null or missing value.
@@ -103,7 +103,7 @@ impl Yaml {
         }
     }
 
-    /// Returns the paths of the keys that nobody has taken, without extensions (`x-…`).
+    /// Returns the paths of the keys that were not consumed, except extensions (`x-…`).
     pub fn unread(&self, path: &str) -> Vec<String> {
         match self {
             Self::Null => Vec::new(),

@@ -8,8 +8,8 @@ use crate::{EmitError, sandbox};
 const PROCESS: &str = "the environment or command line of a process";
 const SYSTEMD: &str = "the environment of a systemd unit";
 
-/// Checks for errors that no target could express: references to unknown variables, characters that no process can
-/// receive, and missing commands. Validated specs have few of them, but a plan may come from anywhere.
+/// Rejects what no target can express: references to unknown variables, characters that cannot be passed to a process, and missing
+/// commands. Spec validation catches most of these, but a node config may come from anywhere.
 pub(crate) fn unit(service: &ServiceName, unit: &Unit) -> Result<(), EmitError> {
     let mut known: BTreeSet<String> =
         unit.given_variables().into_iter().chain(unit.discovery_variable_names()).collect();

@@ -16,8 +16,8 @@ pub struct Emitter<'a> {
 }
 
 impl<'a> Emitter<'a> {
-    /// Prepares to write `plans`, which must be all node configs of `spec`. `render` is the template engine: agents link
-    /// this crate, so it must not depend on one.
+    /// Creates an emitter for all node configs of `spec`. The template engine `render` is injected because agents link this crate and must
+    /// not depend on one.
     ///
     /// # Errors
     /// Fails if the target cannot express a service of the spec or of a plan.
@@ -34,7 +34,7 @@ impl<'a> Emitter<'a> {
         Ok(Self { writer, schedule: Schedule::default() })
     }
 
-    /// Has it write the schedule of time-sensitive flows, too: `flows.json`, `switches/<switch>.json`, and a unit for each node.
+    /// Also emits the schedule of time-sensitive flows: `flows.json`, `switches/<switch>.json`, and a unit per node.
     #[must_use]
     pub fn with_schedule(self, schedule: Schedule) -> Self {
         Self { schedule, ..self }

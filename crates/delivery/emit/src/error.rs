@@ -28,7 +28,7 @@ pub enum EmitError {
         /// The gateway.
         service: ServiceName,
     },
-    /// The service comes with its own files, and written files would refer to nothing that a node has.
+    /// The service has a package, which would not exist on nodes without an agent.
     #[error(
         "service {service} has a package, which only cluster agents can distribute; build it with Nix (run = nix(…)), or install \
          it on the nodes and remove package"
@@ -115,14 +115,14 @@ pub enum EmitError {
         /// The error in the reference.
         source: InvalidReference,
     },
-    /// A text contains a character that is not allowed in the place where it must be written.
+    /// A string contains a character that its destination does not allow.
     #[error("{place} contains the character {character:?}, which is not allowed in {holder}; remove it")]
     Character {
         /// A description of the text.
         place: String,
         /// The character.
         character: char,
-        /// The place that does not allow the character.
+        /// The destination that does not allow the character.
         holder: &'static str,
     },
     /// The working directory of a service is below its replicas' own directories, which only agents create.
@@ -161,7 +161,7 @@ pub enum EmitError {
         /// The error in it.
         reason: &'static str,
     },
-    /// A base starts from a flake that is relative to the declaration, and so cannot be found from the emitted files.
+    /// A base uses a flake path relative to `icefield.star`, which the emitted files cannot resolve.
     #[error(
         "base {base}: cannot resolve the relative flake {flake:?} from the generated files; use a URL or an absolute path"
     )]

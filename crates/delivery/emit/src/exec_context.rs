@@ -1,4 +1,4 @@
-//! The settings of a process besides its user, in the words of systemd and of podman. All targets use them.
+//! Translates process settings, except the user, to systemd directives and Podman options. Shared by all targets.
 
 use icefield_spec::{Capability, ContainerMount, Limit, LimitedResource, ProcessSettings, Run, SystemUser, Unit};
 
@@ -37,12 +37,12 @@ pub(crate) fn settings(unit: &Unit) -> Vec<(String, String)> {
     settings
 }
 
-/// Returns the declared capabilities in the words of systemd.
+/// Returns the declared capabilities in systemd syntax.
 pub(crate) fn declared_capabilities(unit: &Unit) -> impl Iterator<Item = String> {
     unit.process.capabilities.iter().map(|capability| format!("CAP_{capability}"))
 }
 
-/// Returns all capabilities of a replica in the words of systemd, or `None` if it has those of root.
+/// Returns all capabilities of a replica in systemd syntax, or `None` if it has root's.
 pub(crate) fn capabilities(unit: &Unit, has_low_ports: bool) -> Option<String> {
     if unit.user.as_ref().is_none_or(SystemUser::is_root) && unit.process.capabilities.is_empty() {
         return None;

@@ -1,5 +1,4 @@
-//! The places of replicas' configuration files on a node. Their content is rendered when a cluster is compiled. For
-//! files that contain a secret, only the place is written.
+//! The paths of replicas' config files on a node. Contents are rendered at compile time; for secret files only the path is emitted.
 
 use icefield_spec::{ConfigFile, FileContent, FileMode, ReplicaIndex, Run, ServiceName, Unit, credential_name};
 

@@ -24,12 +24,12 @@ pub(crate) struct ServiceRevision<'a> {
     pub(crate) service: &'a ServiceName,
     pub(crate) revision: Revision,
     pub(crate) unit: &'a Unit,
-    /// The job's declaration, if this is a job.
+    /// The job spec, if this is a job.
     pub(crate) job: Option<&'a Job>,
     /// The base name of the revision's files: the service's name, and for all but the current revision also the
     /// revision. A name that begins with a namespace has a dot after it, which cannot be part of a name.
     pub(crate) key: String,
-    /// The services that the unit uses and that have another name than the unit says.
+    /// The full names of used services, where they differ from the reference in the unit.
     pub(crate) uses: BTreeMap<ServiceRef, ServiceName>,
 }
 

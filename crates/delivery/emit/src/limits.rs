@@ -21,9 +21,9 @@ pub const fn kill_mode(stop: Stop) -> &'static str {
     }
 }
 
-/// Returns the time within which systemd must count `attempts` restarts to give up. systemd has no notion of "in a row".
+/// Returns the `StartLimitIntervalSec=` that approximates `attempts` consecutive failures, which systemd cannot count directly.
 pub(crate) fn restart_interval(policy: &RestartPolicy, attempts: u32) -> Millis {
-    /// The time that a program may run until it fails.
+    /// The assumed runtime of a process before it fails.
     const ASSUMED_RUNTIME: Millis = Millis::new(10_000);
     let pauses =
         (1..=attempts).fold(Millis::default(), |sum, failures| sum + policy.backoff_after(failures, false) + ASSUMED_RUNTIME);

@@ -13,7 +13,7 @@ use crate::{EmitError, files, volumes};
 /// The directory on a node with the endpoints of used services.
 pub(crate) const ENDPOINTS: &str = "/etc/icefield/endpoints";
 
-/// A replica of a plan, with the places of its files and volumes on its node.
+/// A replica of a node config, with the paths of its files and volumes.
 pub(crate) struct Replica<'a> {
     plan: &'a NodeConfig,
     service: &'a ServiceName,

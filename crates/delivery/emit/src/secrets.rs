@@ -1,4 +1,4 @@
-//! The places of a service's secrets on a node. Emitted files only contain these places, and never the values.
+//! The paths of a service's secrets on a node. Emitted files contain only these paths, never the values.
 
 use icefield_spec::{Run, ServiceName, Unit};
 

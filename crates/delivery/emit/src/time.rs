@@ -1,10 +1,10 @@
-//! The programs that keep a node's time: chrony, which alone sets the clock, and gpsd or linuxptp, which give it samples.
+//! Time synchronization daemons: chrony, which alone sets the clock, and gpsd or linuxptp as its reference clocks.
 
 use std::fmt::Write as _;
 
 use icefield_spec::{Gps, MAX_DRIFT_PPM, Millis, Ptp, Pulse, TimeSync};
 
-/// The socket at which chrony takes the time that the agent has read from a receiver. AppArmor's profile of chrony allows it.
+/// The refclock socket on which the agent sends GPS samples to chrony. chrony's AppArmor profile allows this path.
 pub const CHRONY_SOCKET: &str = "/run/chrony/icefield.sock";
 
 /// The segment of shared memory by which linuxptp gives samples. gpsd uses 0 and 1.
@@ -14,7 +14,7 @@ const PTP_SEGMENT: u8 = 2;
 const GPTP: &str = " --network_transport=L2 --delay_mechanism=P2P --ptp_dst_mac=01:80:C2:00:00:0E --follow_up_info=1 \
                     --assume_two_step=1 --path_trace_enabled=1 --logSyncInterval=-3 --logAnnounceInterval=0";
 
-/// A program that runs beside chrony.
+/// A daemon that runs alongside chrony.
 #[derive(Debug)]
 pub(crate) struct TimeDaemon {
     /// The program, which the unit is named after.
@@ -24,7 +24,7 @@ pub(crate) struct TimeDaemon {
     pub(crate) description: &'static str,
     /// The arguments. No word in them needs quotes.
     pub(crate) arguments: String,
-    /// True if it passes the node's time on, and so must wait until that is good.
+    /// True if it serves time to others, and so must wait until the clock is synchronized.
     pub(crate) serves: bool,
 }
 
@@ -64,7 +64,7 @@ fn write_servers(out: &mut String, servers: &[String], every: Option<Millis>) {
 }
 
 fn write_receiver(out: &mut String, gps: &Gps) {
-    // A sentence comes up to `latency` after its second. Chrony adds half of a source's delay to the error bound.
+    // An NMEA sentence arrives up to `latency` after its second. chrony adds half of a source's delay to the error bound.
     let latency = gps.latency.duration().as_secs_f64();
     let by_gpsd = gps.receiver.gpsd.then(|| ("SHM 0".to_owned(), "GPS", "PPS"));
     let by_agent = (format!("SOCK {CHRONY_SOCKET}"), "NMEA", if gps.receiver.gpsd { "PPS2" } else { "PPS" });
@@ -74,7 +74,7 @@ fn write_receiver(out: &mut String, gps: &Gps) {
             "refclock {driver} refid {name} poll 2 precision 1e-3 offset {} delay {latency}",
             latency / 2.0
         );
-        // Many receivers go on pulsing without a fix. A locked pulse counts only while its sentences come.
+        // Many receivers keep sending PPS without a fix. With `lock`, pulses count only while NMEA sentences arrive.
         if let Some(Pulse::Device(device)) = &gps.pps {
             let _ = writeln!(out, "refclock PPS {device} refid {pulse} lock {name} poll 1 precision 1e-6 prefer");
         }

@@ -1,4 +1,4 @@
-//! The places of replicas' volumes on a node. They are the same for all targets.
+//! The paths of replicas' volumes on a node, shared by all targets.
 
 use icefield_spec::{ReplicaIndex, ServiceName, Unit, VolumeSource};
 

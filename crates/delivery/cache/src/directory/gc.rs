@@ -9,19 +9,19 @@ use serde::Serialize;
 use super::{Directory, is_older};
 use crate::store_path::PathHash;
 
-/// The rules for removing paths.
+/// Options for garbage collection.
 #[derive(Debug, Clone)]
 pub struct GcOptions {
-    /// The paths that stay, together with everything that they refer to. With `None`, only their age decides.
+    /// The GC roots, whose closures are kept. With `None`, paths are collected by age alone.
     pub roots: Option<Vec<PathHash>>,
-    /// The age that a path must have to be removed. Everything that younger paths refer to stays as well. This gives an
-    /// upload time to become reachable from a root.
+    /// The minimum age of a path to be collected. The closures of newer paths are kept too, which gives an upload time to become reachable
+    /// from a root.
     pub older_than: Duration,
-    /// True if nothing is removed, and the result only says what would be.
+    /// True to report what would be removed, without removing it.
     pub dry_run: bool,
 }
 
-/// The result of removing paths.
+/// The result of a garbage collection.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct GcReport {
     /// The removed paths, without their store directory.
@@ -33,8 +33,8 @@ pub struct GcReport {
 }
 
 impl Directory {
-    /// Removes paths. A client that is downloading one still gets all of it. Uploads wait meanwhile; afterwards, they
-    /// fail if a path that they refer to was removed.
+    /// Collects garbage. In-flight downloads still complete. Uploads block until it finishes, and then fail if one of their references was
+    /// collected.
     ///
     /// # Errors
     /// The directory or a narinfo cannot be read, and nothing was removed; or a file cannot be removed. In both cases, all
@@ -98,7 +98,7 @@ impl Directory {
         Ok(collected)
     }
 
-    /// Makes a path as young as one that was just published. Returns false if it is not here.
+    /// Resets the age of a path to protect it from garbage collection. Returns false if the path is not in the cache.
     pub(crate) fn renew(&self, hash: PathHash) -> io::Result<bool> {
         match File::options().append(true).open(self.path.join(format!("{hash}.narinfo"))) {
             Ok(file) => file.set_modified(SystemTime::now()).map(|()| true),

@@ -41,10 +41,10 @@ use crate::store_path::{PathHash, StoreDir, StorePath};
 
 /// The number of narinfos that are kept in memory.
 const NARINFO_CACHE_SIZE: usize = 20_000;
-/// The time for which an upload may wait for its narinfo.
+/// The time for which an uploaded NAR is kept without a narinfo.
 const PENDING_UPLOAD_TTL: Duration = Duration::from_secs(24 * 3600);
 
-/// A cache on the disk. Its functions block while they access the disk.
+/// An on-disk binary cache. Its methods do blocking I/O.
 #[derive(Debug)]
 pub struct Directory {
     path: PathBuf,
@@ -62,11 +62,11 @@ pub struct Directory {
 pub(crate) struct CachedNarInfo {
     pub(crate) info: Arc<NarInfo>,
     stamp: FileStamp,
-    /// The text that clients get, created at the first request.
+    /// The response body, rendered on first request.
     pub(crate) response: OnceLock<NarInfoResponse>,
 }
 
-/// The text of a narinfo as clients get it.
+/// A rendered narinfo response.
 #[derive(Debug, Clone)]
 pub(crate) struct NarInfoResponse {
     pub(crate) text: Bytes,
@@ -92,7 +92,7 @@ pub(crate) enum MissingDependency {
     Nar(String),
 }
 
-/// The reasons why a directory cannot be used as a cache.
+/// An error opening a cache directory.
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
     /// It cannot be read or written.
@@ -173,8 +173,8 @@ impl Directory {
         &self.info
     }
 
-    /// Removes the remains of uploads that were cut off or abandoned. Only the process that serves the directory may do
-    /// this. It holds a lock until the returned file is closed.
+    /// Cleans up interrupted and abandoned uploads. Only the process that serves the directory may call this; the returned file holds the
+    /// lock that enforces it.
     ///
     /// # Errors
     /// Another process serves the directory, or it cannot be read.
@@ -234,7 +234,7 @@ impl Directory {
         Ok(Some(kept))
     }
 
-    /// True if a path is here.
+    /// True if the path is in the cache.
     pub(crate) fn has(&self, hash: PathHash) -> bool {
         self.path.join(format!("{hash}.narinfo")).exists()
     }
@@ -288,20 +288,20 @@ impl Directory {
         }
     }
 
-    /// Creates a file to write, with a temporary name.
+    /// Creates a temporary file.
     pub(crate) fn temp_file(&self) -> io::Result<TempFile> {
         loop {
             let number = self.temp_counter.fetch_add(1, Ordering::Relaxed);
             let name = format!("{}-{number}{}", std::process::id(), temp_file::SUFFIX);
             match TempFile::create(self.path.join(".incoming").join(name)) {
-                // An earlier process with the same id has left this file.
+                // Left over from an earlier process with the same PID.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 created => return created,
             }
         }
     }
 
-    /// Returns the path at which an upload waits for its narinfo.
+    /// Returns the staging path of an upload whose narinfo has not arrived yet.
     pub(crate) fn incoming(&self, name: &str) -> PathBuf {
         self.path.join(".incoming").join(name)
     }
@@ -317,7 +317,7 @@ impl Directory {
         Ok(disk.f_bavail * disk.f_frsize)
     }
 
-    /// Writes a file completely or not at all, and returns once it is on the disk.
+    /// Writes a file atomically and durably.
     pub(crate) fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let path = self.path.join(name);
         let parent = path.parent().unwrap_or(&self.path);
@@ -328,8 +328,8 @@ impl Directory {
         sync(parent)
     }
 
-    /// True if the file `name` records the result of a build and `bytes` has another result for the same build. Such a
-    /// record must not be replaced, because clients that trust the cache use it without a check.
+    /// True if `name` is an existing realisation and `bytes` maps the same build to a different output. Realisations must not be
+    /// overwritten, because clients that trust the cache do not verify them.
     pub(crate) fn conflicts_with_record(&self, name: &str, bytes: &[u8]) -> io::Result<bool> {
         if !name.starts_with("realisations/") && !name.starts_with("build-trace-v2/") {
             return Ok(false);
@@ -345,14 +345,13 @@ impl Directory {
         }
     }
 
-    /// Keeps other threads from publishing paths until the returned guard is dropped.
+    /// Returns a guard that serializes publishing.
     pub(crate) fn publishing(&self) -> MutexGuard<'_, ()> {
         self.publishing.lock()
     }
 
-    /// Publishes a path: moves its NAR from `nar` to its place, if `nar` is given, and then writes its narinfo. All
-    /// paths that it refers to must be here, or be known to `elsewhere`. If something is missing, this is returned and
-    /// the path does not become visible.
+    /// Publishes a path: moves `nar` into place, if given, then writes the narinfo. Every reference must be in this cache or known to
+    /// `elsewhere`; otherwise the missing dependency is returned and the path stays invisible.
     pub(crate) fn publish(
         &self,
         info: &NarInfo,
@@ -374,7 +373,7 @@ impl Directory {
         if let Some(nar) = nar {
             rename_if_exists(&nar, &self.nar_path(name))?;
         }
-        // Also if the NAR was moved there before: after a power cut there must be no narinfo without its NAR.
+        // Sync even if the NAR was already in place: after a power failure, no narinfo may exist without its NAR.
         sync(&self.path.join("nar"))?;
         if !self.nar_path(name).try_exists()? {
             return Ok(Err(MissingDependency::Nar(info.url.clone())));
@@ -402,13 +401,13 @@ fn rename_if_exists(from: &Path, to: &Path) -> io::Result<()> {
     }
 }
 
-/// True if a draft belongs to another running process, which pushes into the same directory.
+/// True if a temporary file belongs to another live process that is pushing into the same directory.
 fn is_owned_by_other_process(temp_file: &str) -> bool {
     let process = temp_file.split('-').next().unwrap_or_default();
     process != std::process::id().to_string() && Path::new("/proc").join(process).exists()
 }
 
-/// Writes a directory's entries to the disk.
+/// Fsyncs a directory.
 fn sync(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }

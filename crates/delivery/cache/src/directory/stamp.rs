@@ -1,7 +1,7 @@
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
 
-/// The properties of a file by which a later change is noticed.
+/// The `stat` fields used to detect that a file has changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FileStamp {
     device: u64,

@@ -2,8 +2,8 @@ use std::fs::{self, File};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-/// A file that is being written under a temporary name. If it does not get its final name, it is removed when this
-/// value is dropped, or at the next start after a crash.
+/// A temporary file that is atomically renamed into place once complete. Otherwise it is deleted on drop, or at the next start after a
+/// crash.
 #[derive(Debug)]
 pub(crate) struct TempFile {
     path: PathBuf,
@@ -11,7 +11,7 @@ pub(crate) struct TempFile {
     placed: bool,
 }
 
-/// The ending of the names of drafts.
+/// The file name suffix of temporary files.
 pub(super) const SUFFIX: &str = ".part";
 
 impl TempFile {
@@ -25,8 +25,7 @@ impl TempFile {
         self.file.try_clone()
     }
 
-    /// Writes the file to the disk and gives it its final name. Even after a crash, that name stands for the whole file
-    /// or does not exist.
+    /// Fsyncs the file and renames it to `path`. Even after a crash, `path` is either complete or absent.
     pub(crate) fn place(mut self, path: &Path) -> io::Result<()> {
         self.file.sync_all()?;
         fs::rename(&self.path, path)?;

@@ -25,7 +25,7 @@ pub struct Verification {
     pub bad: Vec<CorruptFile>,
 }
 
-/// A file with a problem.
+/// A file that failed verification.
 #[derive(Debug, Clone, Serialize)]
 pub struct CorruptFile {
     /// The file's path within the directory.

@@ -16,15 +16,15 @@ use crate::directory::{Directory, TempFile};
 use crate::hash::Hash;
 use crate::narinfo::NarInfo;
 
-/// The number of attempts with one source, if its connection breaks.
+/// The maximum number of attempts per source when the connection drops.
 const MAX_ATTEMPTS: usize = 3;
-/// The time for which busy peers are asked again before other sources are used.
+/// The time for which busy peers are retried before failing over to other sources.
 const BUSY_RETRY_WINDOW: Duration = Duration::from_secs(60);
-/// The number of bytes that are read at a time for a client. `BUFFERED_CHUNKS` such pieces may wait for the client.
+/// The read size for a client, in bytes. Up to `BUFFERED_CHUNKS` chunks are buffered.
 const CHUNK_SIZE: u64 = 256 << 10;
 const BUFFERED_CHUNKS: usize = 2;
 
-/// A NAR that is being downloaded into a file. Every client that wants it reads the file while it grows.
+/// An in-flight NAR download. All clients that request the NAR tail the same file.
 pub(super) struct Download {
     info: Arc<NarInfo>,
     unpack: bool,
@@ -90,7 +90,7 @@ struct Progress {
 
 /// The reason why a source did not complete the download.
 enum Interrupted {
-    /// The connection broke. The download can continue from here.
+    /// The connection dropped. The download can be resumed.
     Disconnected(Box<Partial>, String),
     /// The source is busy.
     Busy(Box<Partial>, Duration),
@@ -103,7 +103,7 @@ enum Interrupted {
 impl Interrupted {
     /// Classifies an error from checking or storing received data.
     fn from_error(error: io::Error) -> Self {
-        // Only errors of the operating system, such as a full disk, have a number. All others are about the data.
+        // Only OS errors, such as a full disk, have an errno. Any other error means bad data.
         if error.raw_os_error().is_some() { Self::LocalFailure(error) } else { Self::BadData(error.to_string()) }
     }
 
@@ -112,11 +112,11 @@ impl Interrupted {
     }
 }
 
-/// The result of asking one source.
+/// The result of trying one source.
 enum SourceOutcome {
     /// The NAR is complete.
     Complete,
-    /// The source is busy and must be asked again after this time.
+    /// The source is busy; retry after this delay.
     Busy(Duration),
     /// The source cannot deliver it.
     Failed,
@@ -130,8 +130,7 @@ impl Download {
         Self { info, unpack, state: watch::Sender::new(State::Waiting) }
     }
 
-    /// Downloads the NAR from the first source that can deliver all of it. Busy peers are asked again for a while
-    /// before other sources are used.
+    /// Downloads the NAR from the first source that can serve all of it. Busy peers are retried for a while before failing over.
     pub(super) async fn run(&self, fetcher: &Fetcher, sources: Vec<Arc<Source>>, via: Option<String>) {
         // The semaphore is never closed.
         let _permit = fetcher.download_permits.acquire().await;
@@ -168,7 +167,7 @@ impl Download {
         self.fail(progress.problem);
     }
 
-    /// Downloads the NAR, or what is missing of it, from one source. An error is the fault of this machine.
+    /// Downloads or resumes the NAR from one source. Returns an error only for local failures.
     async fn try_source(
         &self,
         fetcher: &Fetcher,
@@ -243,7 +242,7 @@ impl Download {
         self.state.send_replace(State::Failed(FetchError::BadData { path, problem }));
     }
 
-    /// Ends the download with an error that is no source's fault.
+    /// Fails the download with a local error, without blaming a source.
     fn fail_locally(&self, error: io::Error) {
         let path = self.info.path.to_string();
         tracing::error!(path, "cannot store path: {error}");
@@ -263,7 +262,7 @@ impl Download {
             Err(NarUnavailable::Busy(after)) => return Err(Interrupted::Busy(Box::new(partial), after)),
             Err(NarUnavailable::Other(error)) => return Err(Interrupted::Disconnected(Box::new(partial), error.to_string())),
         };
-        // A source without support for ranges starts from the beginning. The part that is here already is skipped.
+        // A source that ignores `Range` starts from the beginning, so skip the bytes already received.
         let mut again = partial.received - begins;
         let file = partial.temp_file.reader().map_err(Interrupted::LocalFailure)?;
         let file = Arc::new(file);
@@ -342,7 +341,7 @@ fn publish(
         directory.mark_verified(&name, nar.stamp);
     }
     let kept = NarInfo { url: format!("nar/{name}"), file_hash: Some(hash), file_size: Some(size), ..info.clone() };
-    // The paths that it refers to are fetched when somebody asks for them.
+    // Its references are fetched on demand.
     directory.publish(&kept, None, None, &|_| true)?.map_err(io::Error::other)?;
     Ok((file, size))
 }
@@ -368,8 +367,8 @@ impl Reader {
         }
     }
 
-    /// Sends the bytes from `from` up to `to`. The file's last byte is held back until the whole is verified. If that
-    /// fails, an error comes in its place.
+    /// Streams the byte range `from..to`. The last byte of the file is withheld until the hash is verified; on a mismatch the stream ends
+    /// with an error instead.
     pub(crate) fn send(mut self, from: u64, to: u64) -> mpsc::Receiver<io::Result<Bytes>> {
         let (chunks, receiver) = mpsc::channel(BUFFERED_CHUNKS);
         tokio::spawn(async move {

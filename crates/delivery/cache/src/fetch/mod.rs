@@ -1,8 +1,8 @@
-//! Fetches paths from other caches, nearest first. Each path is verified by signature and hash while it arrives, and
-//! then kept.
+//! A pull-through cache: fetches paths from other caches, nearest first, verifies their signature and hash while streaming, and stores
+//! them.
 //!
-//! A path that several clients want at the same time is downloaded once. The nodes of a cluster fetch each path from
-//! each other along a tree ([`Peers`]), so that each node sends it only a few times, however many nodes there are.
+//! Concurrent requests for a path share one download. Nodes distribute each path peer to peer along a tree ([`Peers`]), so each node
+//! uploads it only a few times regardless of cluster size.
 
 mod download;
 mod peers;
@@ -30,21 +30,21 @@ use crate::packages::MAX_PACKAGE_SIZE;
 use crate::signature::PublicKey;
 use crate::store_path::{PathHash, StoreDir, StorePath};
 
-/// The header with the names of the peers that a request has passed.
+/// The header that lists the peers that have forwarded a request, for loop detection.
 pub(crate) const VIA: &str = "icefield-via";
 /// The header with the closure that a requested path belongs to.
 pub(crate) const CLOSURE: &str = "icefield-closure";
-/// The longest time that a peer waits for the first bytes of a NAR. Then it is told to ask again.
+/// The timeout for the first bytes of a NAR, after which the requesting peer is told to retry.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(4);
-/// The largest number of complaints about sources that are remembered.
+/// The maximum number of source errors that are retained.
 const MAX_SOURCE_ERRORS: usize = 16;
-/// The largest number of peers that a request may pass.
+/// The maximum number of peers that may forward a request.
 const MAX_HOPS: usize = 16;
-/// The time for which a path that no source has is not looked for again.
+/// The TTL of a cached lookup miss.
 const NEGATIVE_TTL: Duration = Duration::from_secs(1);
-/// The time for which a source's narinfo is reused.
+/// The TTL of a cached narinfo.
 const POSITIVE_TTL: Duration = Duration::from_secs(600);
-/// The number of paths whose narinfos are remembered.
+/// The capacity of the narinfo cache.
 const NARINFO_CACHE_SIZE: usize = 20_000;
 
 /// Fetches paths from other caches and keeps them in a directory.
@@ -60,7 +60,7 @@ pub struct Fetcher {
     downloads: Mutex<HashMap<PathHash, Arc<Download>>>,
     unpack: bool,
     packages: bool,
-    /// Limits the number of downloads at a time.
+    /// Limits concurrent downloads.
     download_permits: Semaphore,
     reserve: u64,
     source_errors: Mutex<Vec<String>>,
@@ -69,12 +69,12 @@ pub struct Fetcher {
 /// Options for downloads.
 #[derive(Debug, Clone, Copy)]
 pub struct FetchOptions {
-    /// True if NARs are stored and served without compression, as they are in a store. Every node then has the same
-    /// file, so a download that was cut off can continue with another node.
+    /// True to store and serve NARs uncompressed. Every node then has identical bytes, so an interrupted download can resume from another
+    /// node.
     pub unpack: bool,
-    /// True if the paths are packages. The hash of its contents proves a package, so it needs no signature.
+    /// True if the paths are packages, which are content-addressed and need no signature.
     pub packages: bool,
-    /// The largest number of downloads at a time. Further ones wait.
+    /// The maximum number of concurrent downloads. The rest are queued.
     pub at_once: usize,
     /// The free space in bytes that downloads must leave on the disk.
     pub reserve: u64,
@@ -98,7 +98,7 @@ struct LocatedPath {
 /// The reasons why a path cannot be fetched.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum FetchError {
-    /// No source could be asked, or the last one failed.
+    /// No source was reachable, or the last one failed.
     #[error("{0}")]
     Sources(String),
     /// Every source has sent wrong data.
@@ -118,14 +118,14 @@ pub enum FetchError {
         #[source]
         source: Arc<io::Error>,
     },
-    /// Too many other downloads come first.
+    /// Too many downloads are queued.
     #[error("too many downloads are queued; retry in a second")]
     Busy,
 }
 
 impl Fetcher {
-    /// Creates a fetcher that asks the peers first, if there are any, and then the upstreams in this order. It keeps
-    /// paths in `directory`, and accepts only paths that one of the trusted keys has signed.
+    /// Creates a fetcher that tries the peers first, if any, then the upstreams in order. It stores paths in `directory`, and accepts only
+    /// those signed by a trusted key.
     pub fn new(
         directory: Arc<Directory>,
         peers: Option<Peers>,
@@ -160,7 +160,7 @@ impl Fetcher {
         })
     }
 
-    /// Sets the narinfos of paths, which the caller vouches for. Sources then only supply NARs with these hashes.
+    /// Pins narinfos that the caller trusts. Sources then supply only the NARs, which must match the pinned hashes.
     pub fn pin(&self, narinfos: impl IntoIterator<Item = NarInfo>) {
         let by_hash = narinfos.into_iter().map(|info| (info.path.hash(), Arc::new(info)));
         self.pinned.lock().extend(by_hash);
@@ -171,12 +171,12 @@ impl Fetcher {
         &self.directory
     }
 
-    /// Returns the misbehaviour of sources that was noticed since the last call.
+    /// Drains the reports of sources that sent bad data since the last call.
     pub fn source_errors(&self) -> Vec<String> {
         std::mem::take(&mut self.source_errors.lock())
     }
 
-    /// Records that a source has sent something wrong. If it is a peer, it is not asked for a while.
+    /// Records that a source sent bad data, and backs off from it if it is a peer.
     fn report_bad_source(&self, source: &Source, path: &str, problem: &str) {
         tracing::warn!(source = source.url(), path, "{problem}");
         source.back_off();
@@ -242,7 +242,7 @@ impl Fetcher {
                     }
                     found
                 };
-                // A separate task continues even if the client that asked first has gone.
+                // Spawn a task, so that the lookup survives if the first client disconnects.
                 let task = tokio::spawn(query_sources);
                 async move { task.await.unwrap_or_else(|_| Err(FetchError::Sources("lookup was cancelled".into()))) }
                     .boxed()
@@ -328,7 +328,7 @@ impl Fetcher {
         info.file_name().is_none().then(|| format!("NAR URL {:?} is outside nar/", info.url))
     }
 
-    /// Starts to download the NAR of a path, or joins a download that is under way. Returns a reader for it.
+    /// Starts downloading the NAR of a path, or joins an in-flight download. Returns a reader for it.
     pub(crate) async fn nar(self: &Arc<Self>, info: &Arc<NarInfo>, via: Option<&str>) -> Result<Reader, FetchError> {
         let hash = info.path.hash();
         if self.is_loop(via) {
@@ -368,7 +368,7 @@ impl Fetcher {
         peers.chain(self.upstreams.iter().cloned()).collect()
     }
 
-    /// True if a request has passed this node before, or has passed too many peers.
+    /// True if this node has already forwarded the request, or the hop limit is exceeded.
     fn is_loop(&self, via: Option<&str>) -> bool {
         let (Some(peers), Some(via)) = (&self.peers, via) else { return false };
         via.split(',').any(|name| name == peers.own_name()) || via.split(',').count() >= MAX_HOPS

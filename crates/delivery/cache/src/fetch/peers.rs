@@ -7,7 +7,7 @@ use super::source::Source;
 use crate::hash::Hash;
 use crate::store_path::PathHash;
 
-/// The number of nodes that fetch a path from the same node.
+/// The number of children of each node in the distribution tree.
 const FAN_OUT: usize = 4;
 
 /// Another node that serves its paths.
@@ -36,9 +36,9 @@ pub struct Peers {
     sources: PeerSources,
 }
 
-/// The way in which the peers for a path are chosen.
+/// The peer selection strategy.
 enum PeerSources {
-    /// All peers, and the way to reach them. The client of a peer is created when it is asked for the first time.
+    /// All peers, and a factory for their HTTP clients, which are created lazily.
     Tree(Vec<(Peer, OnceLock<Arc<Source>>)>, ClientFactory),
     /// The peers to ask for any path, nearest first.
     Fixed(Vec<Arc<Source>>),
@@ -69,8 +69,7 @@ impl Peers {
         &self.own.0
     }
 
-    /// Returns the peers to ask for a path: this node's parent in the tree, followed by the parent's ancestors in case
-    /// it does not answer.
+    /// Returns the peers to try for a path: this node's parent in the tree, then its further ancestors as fallbacks.
     pub(super) fn sources(&self, hash: PathHash) -> Vec<Arc<Source>> {
         let (peers, reach) = match &self.sources {
             PeerSources::Tree(peers, reach) => (peers, reach),

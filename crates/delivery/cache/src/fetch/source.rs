@@ -9,18 +9,17 @@ use super::{CLOSURE, VIA};
 use crate::narinfo::{InvalidNarInfo, MAX_NARINFO_SIZE, NarInfo};
 use crate::store_path::PathHash;
 
-/// The longest time that a source may take to answer with a narinfo.
+/// The timeout of a narinfo request.
 const NARINFO_TIMEOUT: Duration = Duration::from_secs(20);
-/// The longest pause of a source while it sends a NAR.
+/// The idle timeout while a source sends a NAR.
 const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time for which a source that could not be reached is not asked again.
+/// The backoff after a connection failure.
 const CONNECT_BACKOFF: Duration = Duration::from_secs(5);
-/// The same time for a peer that did not answer in time or has sent something wrong. It is longer, because other peers
-/// can replace it.
+/// The backoff after a peer timed out or sent bad data. It is longer, because other peers can take over.
 const PEER_BACKOFF: Duration = Duration::from_secs(120);
-/// The timeout of a peer, for each further peer that it may be waiting for.
+/// The timeout of a peer, per remaining hop that it may be waiting on.
 const PEER_TIMEOUT: Duration = Duration::from_millis(1500);
-/// The largest number of peers that may wait for each other.
+/// The maximum length of a chain of waiting peers.
 const MAX_WAITING: usize = 6;
 
 /// A cache to fetch paths from.
@@ -31,11 +30,11 @@ pub struct Source {
     peer: bool,
     /// The closure that all requested paths belong to.
     closure: Option<PathHash>,
-    /// True if it has store paths as packages, and so knows them by their contents.
+    /// True if the source holds store paths as packages, keyed by content hash.
     by_content: bool,
-    /// The query that each request has, besides its own.
+    /// A query string appended to every request.
     query: &'static str,
-    /// The end of the time in which it is not asked.
+    /// The end of the current backoff.
     backoff_until: Mutex<Option<Instant>>,
 }
 
@@ -93,8 +92,8 @@ impl Source {
         if self.by_content { info.package().hash() } else { info.path.hash() }
     }
 
-    /// Creates a source for another node, which is asked for paths of `closure`. That node fetches them itself if it
-    /// must have the closure. It is not asked for a while if it does not answer or sends something wrong.
+    /// Creates a source for a peer that serves paths of `closure`. The peer fetches them on demand if it needs the closure itself. Timeouts
+    /// and bad data trigger a backoff.
     pub fn peer(url: impl Into<String>, http: Http, closure: PathHash) -> Self {
         Self { peer: true, closure: Some(closure), ..Self::new(url, http) }
     }
@@ -114,7 +113,7 @@ impl Source {
         PEER_TIMEOUT * u32::try_from(MAX_WAITING + 1 - waiting).unwrap_or(1)
     }
 
-    /// Stops asking a peer for a while after it has failed. Other sources stay in use.
+    /// Backs off from a failed peer. Does nothing for upstreams.
     pub(super) fn back_off(&self) {
         if self.peer {
             self.back_off_for(PEER_BACKOFF);
@@ -210,7 +209,7 @@ impl Source {
         }
     }
 
-    /// Returns the longest pause that it may make while it sends a NAR.
+    /// Returns the idle timeout of a NAR transfer.
     pub(super) fn stall_timeout(&self, via: Option<&str>) -> Duration {
         self.request_timeout(STALL_TIMEOUT, via)
     }

@@ -1,7 +1,6 @@
 //! The NAR, the archive format in which Nix hashes and transfers store paths. Equal contents give equal bytes.
 //!
-//! [`pack`](pack()) creates one from the file system, [`Parser`] reads one piece by piece, and `Listing` writes the
-//! list of its files.
+//! [`pack`](pack()) creates one from the file system, [`Parser`] parses one incrementally, and `Listing` writes its file listing.
 
 mod listing;
 mod pack;

@@ -38,7 +38,7 @@ pub fn pack(path: &Path, sink: &mut impl Sink) -> io::Result<()> {
     pack_selected(path, sink, &mut |_| true)
 }
 
-/// Like [`pack`], but takes only those entries of directories for whose paths `include` returns true.
+/// Like [`pack`], but only with the directory entries for which `include` returns true.
 pub(crate) fn pack_selected(
     path: &Path,
     sink: &mut impl Sink,
@@ -106,7 +106,7 @@ impl<S: Sink> Packer<'_, S> {
 
     fn regular(&mut self, path: &Path, metadata: &Metadata) -> io::Result<()> {
         self.text(b"regular")?;
-        // Like Nix, looks only at the owner's permission.
+        // Like Nix, check only the owner's execute bit.
         if metadata.permissions().mode() & 0o100 != 0 {
             self.texts(&[b"executable", b""])?;
         }

@@ -49,13 +49,12 @@ const MAX_TARGET_LEN: u64 = 4095;
 /// The longest keyword of the format, in bytes.
 const MAX_KEYWORD_LEN: u64 = 16;
 
-/// Parses a NAR piece by piece, and rejects everything that Nix would not have written. It needs memory only for one
-/// name in each open directory.
+/// A streaming NAR parser that rejects any non-canonical input. It buffers only one name per open directory.
 #[derive(Debug)]
 pub struct Parser {
     expects: NextToken,
     part: TokenPart,
-    /// The received part of a length or of a text.
+    /// The partially received length or token.
     text: Vec<u8>,
     /// The last name in each open directory.
     open: Vec<Vec<u8>>,
@@ -63,7 +62,7 @@ pub struct Parser {
     offset: u64,
 }
 
-/// The kind of the next text.
+/// The token that the parser expects next.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum NextToken {
     Magic,
@@ -86,7 +85,7 @@ enum NextToken {
     Nothing,
 }
 
-/// The part of a text that comes next, with the number of bytes that are left of it.
+/// The part of a token that comes next, with its remaining byte count.
 #[derive(Debug, Clone, Copy)]
 enum TokenPart {
     Length,
@@ -177,7 +176,7 @@ impl Parser {
         Ok(())
     }
 
-    /// Handles the length of a text or of a file's contents.
+    /// Handles the length prefix of a token or of file contents.
     fn begin(
         &mut self,
         length: u64,
@@ -219,7 +218,7 @@ impl Parser {
         self.part = if padding > 0 { TokenPart::Padding { left: padding } } else { TokenPart::Length };
     }
 
-    /// Handles a complete text, and returns the kind of the next one.
+    /// Handles a complete token, and returns the next expected one.
     fn accept(&mut self, text: &[u8], on_event: &mut impl FnMut(Event<'_>) -> io::Result<()>) -> io::Result<NextToken> {
         Ok(match (self.expects, text) {
             (NextToken::Magic, b"nix-archive-1") => NextToken::Open,

@@ -1,8 +1,8 @@
-//! Packages: the files that come with a program.
+//! Packages: the files deployed with a service.
 //!
-//! A package is the NAR of a directory. Its store path is made of the hash of that NAR, so whoever knows the path can check the
-//! contents, and no signature is needed. [`Packages`] keeps packed ones: those that a user sends, and those that servers and nodes
-//! pass on. [`UnpackedPackages`] keeps those whose programs run here.
+//! A package is the NAR of a directory. It is content-addressed: its store path is the NAR hash, so it can be verified without a signature.
+//! [`Packages`] stores the archives that users upload and that servers and nodes distribute. [`UnpackedPackages`] holds the extracted ones
+//! that run on this node.
 
 mod closures;
 mod receive;
@@ -31,12 +31,12 @@ use crate::store_path::{PathHash, StoreDir, StorePath};
 
 /// The largest size of a package, in bytes.
 pub const MAX_PACKAGE_SIZE: u64 = 1 << 30;
-/// The free space in bytes that a package must leave on the disk of a server. Whoever else uses the disk needs it more.
+/// The disk space, in bytes, that must remain free on a server after storing a package. Other users of the disk take precedence.
 const RESERVE: u64 = 256 << 20;
 /// The most files, directories and links in a package.
 const MAX_ENTRIES: usize = 250_000;
 
-/// A directory with packed packages. Its functions block while they access the disk, except for [`fetch`](Self::fetch).
+/// An on-disk store of package archives. All methods except [`fetch`](Self::fetch) do blocking I/O.
 #[derive(Debug, Clone)]
 pub struct Packages {
     directory: Arc<Directory>,
@@ -51,7 +51,7 @@ impl Packages {
     /// It cannot be used.
     pub fn open(path: impl Into<PathBuf>) -> Result<Self, DirectoryError> {
         let directory = Directory::open(path, Some(&StoreDir::packages()))?;
-        // Processes that have ended may have left parts of files. If this fails, the next process tries it again.
+        // Earlier processes may have left partial files. If the cleanup fails, the next process retries it.
         drop(directory.sweep());
         Ok(Self::over(Arc::new(directory)))
     }
@@ -61,8 +61,8 @@ impl Packages {
         Self { directory, receiving: Arc::default() }
     }
 
-    /// Packs the files of a directory, except for the entries for whose paths `include` returns false. Equal files give the same
-    /// path on every machine: neither times nor owners matter, and of the permissions only the one to execute a file.
+    /// Packs a directory, skipping entries for which `include` returns false. The result is reproducible: timestamps, owners and all
+    /// permissions except the execute bit are ignored.
     ///
     /// # Errors
     /// Something cannot be read or written, or the directory is too large.
@@ -70,7 +70,7 @@ impl Packages {
         if !std::fs::metadata(from)?.is_dir() {
             return Err(io::ErrorKind::NotADirectory.into());
         }
-        // The directory itself may be named by a link, which a NAR would contain as such.
+        // `from` may be a symlink, which a NAR would store instead of following.
         let from = std::fs::canonicalize(from)?;
         self.write_nar(|writer| {
             let mut entries = 0;
@@ -88,7 +88,7 @@ impl Packages {
         })
     }
 
-    /// Moves a whole package to its place, unless it is there already.
+    /// Moves a complete package into place, unless it already exists.
     fn place(&self, temp_file: TempFile, hashes: FileHashes) -> io::Result<StorePath> {
         let info = info(&hashes);
         if !self.renew(info.path.hash())? {
@@ -113,7 +113,7 @@ impl Packages {
         self.directory.has(hash)
     }
 
-    /// Makes a package as young as a new one, for [`Self::remove_others`]. Returns false if it is not here.
+    /// Resets the age of a package, to protect it from [`Self::remove_others`]. Returns false if it is not in the store.
     ///
     /// # Errors
     /// The directory cannot be written.
@@ -146,8 +146,8 @@ impl Packages {
         info.and_then(|kept| self.nar(kept.info.file_name()?).transpose()).transpose()
     }
 
-    /// Removes all packages except the `needed` ones and those that are younger than `grace`, and what was left of packages that
-    /// were never sent to their ends. Returns the number of removed packages.
+    /// Garbage-collects packages that are neither `needed` nor newer than `grace`, along with abandoned uploads. Returns the number of
+    /// packages removed.
     ///
     /// # Errors
     /// The directory cannot be read or written.

@@ -10,21 +10,21 @@ use crate::compression::Compression;
 use crate::directory::check_file;
 use crate::store_path::StorePath;
 
-/// The time for which the parts of a package that nobody completes are kept.
+/// The time for which an incomplete upload is kept.
 pub(super) const PARTIAL_UPLOAD_TTL: Duration = Duration::from_secs(24 * 3600);
-/// The ending of the names of files with such parts.
+/// The file name suffix of incomplete uploads.
 pub(super) const SUFFIX: &str = ".package";
 
-/// The reason why a part of a package is not stored.
+/// An error storing a chunk of a package upload.
 #[derive(Debug, thiserror::Error)]
 pub enum ReceiveError {
-    /// The package is larger than allowed, or than its sender has said.
+    /// The package exceeds the size limit or its announced size.
     #[error("the package has more than {0} bytes")]
     TooLarge(u64),
-    /// The package has other contents than its name stands for. Everything that has arrived is deleted.
+    /// The content hash does not match the package name. The upload is discarded.
     #[error("uploaded package is corrupt ({0}); upload it again")]
     Damaged(String),
-    /// The disk has no room for it.
+    /// There is not enough disk space.
     #[error("not enough disk space for a package of {size} bytes: {free} bytes are free, of which {RESERVE} are reserved")]
     Full {
         /// The size of the package.
@@ -38,8 +38,8 @@ pub enum ReceiveError {
 }
 
 impl Packages {
-    /// Stores the next part of a package with `size` bytes, if it begins where the last one ended. Returns the number of bytes that
-    /// are here. The package is complete once all are here and their hash is right.
+    /// Appends a chunk to the resumable upload of a package of `size` bytes, if `at` is the current offset. Returns the number of bytes
+    /// received so far. The package is complete once all bytes have arrived and the hash matches.
     ///
     /// # Errors
     /// The package is too large or damaged, or cannot be stored.
@@ -85,7 +85,7 @@ impl Packages {
         }
         let mut file = File::options().create(true).read(true).append(true).open(&name)?;
         if let Err(error) = file.write_all(part) {
-            // The next part is appended, so half of this one must not stay.
+            // Roll back the partial write, because the next chunk is appended.
             file.set_len(here)?;
             return Err(error.into());
         }

@@ -11,12 +11,12 @@ use crate::nar::{Event, Parser};
 /// The number of bytes that are read at a time.
 const CHUNK_SIZE: usize = 256 << 10;
 
-/// The permissions of directories and programs, and those of other files: everybody can read them, and nobody can write.
+/// The modes of directories and executables, and of other files: world-readable and read-only.
 const EXECUTABLE: u32 = 0o555;
 const READABLE: u32 = 0o444;
 
-/// Creates the directory `to` with the files of a NAR. Nothing is written outside of it, whatever the NAR contains: the parser allows
-/// each name only once in a directory and no name that leads elsewhere, so no link of the package is ever followed.
+/// Extracts a NAR into the new directory `to`. A malicious NAR cannot escape it: the parser rejects duplicate names and path traversal, so
+/// no symlink in the package is ever followed.
 ///
 /// # Errors
 /// The NAR is not valid or not that of a directory, or a file cannot be written. The directory then has a part of the files.

@@ -6,7 +6,7 @@ use icefield_fs::untrusted::remove_tree;
 
 use super::unpack::unpack;
 
-/// The ending of the names of packages whose files are to be deleted.
+/// The name suffix of packages that are pending deletion.
 const TRASH_SUFFIX: &str = ".old";
 
 /// A directory with unpacked packages, each in a read-only directory with the package's name. Only one process may change it.
@@ -36,7 +36,7 @@ impl UnpackedPackages {
         self.entries().into_iter().filter(|name| !name.starts_with('.')).collect()
     }
 
-    /// Unpacks a NAR as the package `name`. After a crash, the package is whole or not there.
+    /// Unpacks a NAR as the package `name`. This is atomic, even across a crash.
     ///
     /// # Errors
     /// The NAR is not valid, or a file cannot be written.
@@ -45,7 +45,7 @@ impl UnpackedPackages {
         let temp_file = self.temp_file(name);
         delete(&temp_file)?;
         let unpacked = unpack(nar, &temp_file).and_then(|()| {
-            // One call for all files is much faster than one for each.
+            // One `syncfs` is much faster than an `fsync` per file.
             rustix::fs::syncfs(File::open(&temp_file)?)?;
             fs::rename(&temp_file, self.path(name))
         });
@@ -57,20 +57,20 @@ impl UnpackedPackages {
         File::open(&self.directory)?.sync_all()
     }
 
-    /// Takes a package out, which is quick. [`Self::empty_trash`] deletes its files, which may take long.
+    /// Moves a package to the trash, which is a quick rename. [`Self::empty_trash`] does the slow deletion.
     ///
     /// # Errors
     /// The directory cannot be written.
     pub fn move_to_trash(&self, name: &str) -> io::Result<()> {
         let mut number = 0;
-        // The package may be added again, and taken out again, before the files are deleted.
+        // The same package may be added and trashed again before the trash is emptied.
         while self.trash_path(name, number).try_exists()? {
             number += 1;
         }
         fs::rename(self.path(name), self.trash_path(name, number))
     }
 
-    /// Deletes the packages that were taken out.
+    /// Deletes the trashed packages.
     ///
     /// # Errors
     /// A file cannot be deleted.
@@ -78,7 +78,7 @@ impl UnpackedPackages {
         self.delete_all(|name| name.ends_with(TRASH_SUFFIX))
     }
 
-    /// Deletes what a crash has left of packages that were being added or deleted. No package may be added meanwhile.
+    /// Cleans up packages that were being added or deleted during a crash. Must not run concurrently with [`Self::add`].
     ///
     /// # Errors
     /// A file cannot be deleted.
@@ -105,7 +105,7 @@ impl UnpackedPackages {
     }
 }
 
-/// Deletes a directory whose directories are read-only. It may be gone, or somebody else may be deleting it.
+/// Deletes a read-only directory tree. Tolerates a missing directory and concurrent deletion.
 fn delete(directory: &Path) -> io::Result<()> {
     match remove_tree(directory) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),

@@ -16,7 +16,7 @@ use crate::store_path::PathHash;
 /// The number of bytes that are read at a time.
 const CHUNK_SIZE: u64 = 256 << 10;
 
-/// The most bytes of a response: a narinfo, or the reason of a refusal.
+/// The maximum size of a response body, which is a narinfo or an error message.
 const MAX_RESPONSE_SIZE: usize = 4 << 20;
 
 /// The destination of copied paths.

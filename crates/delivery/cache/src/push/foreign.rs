@@ -1,4 +1,4 @@
-//! Directories that Nix has not built, as paths of a cache. Their names stand for their inputs, so only a signature proves their content.
+//! Stores directories that Nix did not build as cache paths. They are input-addressed, so only a signature authenticates their content.
 
 use std::fs::File;
 use std::io::{self, Read as _, Seek as _};
@@ -15,7 +15,7 @@ use crate::packages::unpack;
 use crate::signature::{PublicKey, SecretKey};
 use crate::store_path::{StoreDir, StorePath};
 
-/// The level of Zstandard.
+/// The zstd compression level.
 const ZSTD_LEVEL: i32 = 3;
 
 impl Destination {

@@ -1,4 +1,4 @@
-//! Copies paths of a store into a cache, together with everything that they need.
+//! Pushes the closures of store paths to a cache.
 
 mod destination;
 mod foreign;
@@ -16,7 +16,7 @@ use crate::signature::SecretKey;
 use crate::store::{NixStore, QueryError};
 use crate::store_path::StorePath;
 
-/// The number of paths that are packed and sent at a time.
+/// The number of paths that are packed and uploaded concurrently.
 const CONCURRENCY: usize = 4;
 
 /// The options for copying paths into a cache.
@@ -70,8 +70,7 @@ pub enum PushError {
 }
 
 impl Push {
-    /// Copies these paths and everything that they need into the cache, references first. `on_pushed` is called for each
-    /// path.
+    /// Pushes the closures of `paths` to the cache, references first. Calls `on_pushed` for each path.
     ///
     /// # Errors
     /// Something cannot be read or is rejected. The cache keeps all paths that `on_pushed` was called for, so another
@@ -123,7 +122,7 @@ impl Push {
     }
 }
 
-/// Returns the paths in an order in which each comes after all that it refers to.
+/// Sorts the paths topologically, references first.
 fn topological_order(closure: &HashMap<StorePath, NarInfo>) -> Vec<&NarInfo> {
     let mut order = Vec::new();
     let mut seen: HashSet<&StorePath> = HashSet::new();

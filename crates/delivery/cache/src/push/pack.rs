@@ -7,7 +7,7 @@ use crate::compression::Compression;
 use crate::hash::Hasher;
 use crate::nar::{self, Sink};
 
-/// The file of a NAR. It is temporary and has no name.
+/// A NAR in an anonymous temporary file.
 pub(super) struct Packed {
     pub(super) file: File,
     pub(super) hashes: FileHashes,

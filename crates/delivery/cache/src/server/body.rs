@@ -94,7 +94,7 @@ impl FilePart {
         Self { file: Arc::new(file), at: range.start, end: range.end, buffers, reading: None }
     }
 
-    /// Returns the next piece: at once if it is in the page cache, else another thread reads it.
+    /// Returns the next chunk: immediately if it is in the page cache, otherwise via a blocking thread.
     fn next(&mut self, context: &mut Context<'_>) -> Poll<io::Result<Bytes>> {
         let left = self.end - self.at;
         let wanted = usize::try_from(left).unwrap_or(CHUNK_SIZE).min(CHUNK_SIZE);
@@ -150,7 +150,7 @@ impl hyper::body::Body for Body {
                     }
                     chunk
                 }
-                // The sender has ended too early. The client must not take this for the end of the body.
+                // The sender stopped early. The client must not mistake this for the end of the body.
                 None if left.is_some_and(|left| left > 0) => Err(io::ErrorKind::UnexpectedEof.into()),
                 None => return Poll::Ready(None),
             },

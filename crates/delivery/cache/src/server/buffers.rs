@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 /// The number of bytes that are read from a file at a time.
 pub(super) const CHUNK_SIZE: usize = 256 << 10;
 
-/// The buffers of a body. They are reused, so that no buffer has to be allocated and zeroed for each piece.
+/// A buffer pool for one body, which avoids allocating and zeroing a buffer per chunk.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Buffers(Arc<Mutex<Vec<Vec<u8>>>>);
 

@@ -6,13 +6,12 @@ use tokio::sync::Semaphore;
 
 use super::Limits;
 
-/// The limits of one client, shared by all its connections. A client that reads its NARs slowly thus leaves most
-/// capacity to others.
+/// Per-client concurrency limits, shared by all of a client's connections, so that one slow reader cannot starve the others.
 #[derive(Debug)]
 pub(super) struct ClientLimits {
-    /// Limits the NARs that are sent to it at a time.
+    /// Limits concurrent NAR transfers to this client.
     pub(super) sending: Arc<Semaphore>,
-    /// Limits the threads that wait for it.
+    /// Limits the threads blocked on this client.
     pub(super) reading: Arc<Semaphore>,
 }
 

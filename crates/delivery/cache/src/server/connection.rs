@@ -17,7 +17,7 @@ use super::response::Rejection;
 use super::route::Service;
 use super::{Body, Cache, Security};
 
-/// Serves connections until `end` completes. Requests that are under way then are still answered.
+/// Serves connections until `end` completes, then drains in-flight requests.
 pub(super) async fn serve(listener: TcpListener, security: Security, cache: Arc<Cache>, end: impl Future<Output = ()>) {
     let members = if let Security::Members(keyring) = &security { Some(keyring.clone()) } else { None };
     let token = if let Security::Local(token) = &security { Some(token.clone()) } else { None };
@@ -81,8 +81,7 @@ impl Host for Authenticator {
                 (None, Some((members, chain))) if members.member(chain).is_none() => Some(Rejection::removed()),
                 (None, _) => None,
             };
-            // A connection may stay once its client has proved itself. Anyone may read from this cache, so any accepted
-            // request is enough.
+            // A connection stays open only once it has authenticated. Anyone may read from this cache, so any accepted request counts.
             let kept = rejection.is_some() || slot.is_authenticated() || slot.authenticate(Some(&owner)).is_ok();
             let rejection = rejection.or_else(|| (!kept).then(Rejection::busy));
             // Record only the path: headers and the query string may carry credentials.

@@ -11,7 +11,7 @@ pub(super) fn quoted(text: &str) -> HeaderValue {
     HeaderValue::try_from(format!("\"{text}\"")).unwrap_or_else(|_| HeaderValue::from_static("\"\""))
 }
 
-/// True if the client already has the version that this ETag stands for.
+/// True if `If-None-Match` matches this ETag.
 pub(super) fn matches_if_none_match(headers: &HeaderMap, tag: &HeaderValue) -> bool {
     let Some(known) = headers.get(IF_NONE_MATCH).and_then(|value| value.to_str().ok()) else { return false };
     let tag = tag.to_str().unwrap_or_default();

@@ -1,23 +1,23 @@
 use std::time::Duration;
 
-/// The limits of a server, and its patience with slow clients.
+/// The limits and timeouts of a cache server.
 #[derive(Debug, Clone)]
 pub struct Limits {
     /// The largest accepted NAR, in bytes without compression.
     pub max_nar_size: u64,
     /// The largest number of open connections.
     pub connections: usize,
-    /// The number of uploads that are checked at a time. Others wait.
+    /// The maximum number of uploads verified concurrently. The rest are queued.
     pub uploads: usize,
-    /// The number of NARs that are sent at a time. Further requests are told to try again.
+    /// The maximum number of concurrent NAR transfers. Further requests are told to retry.
     pub sending: usize,
-    /// The number of NARs that are read at a time by threads which wait for their clients. Others wait. It must be far
-    /// less than the 512 threads for blocking work, because each NAR may need a second one.
+    /// The maximum number of reader threads that may block on clients; further requests are queued. Keep it well below the 512 threads of
+    /// the blocking pool, because each NAR may need a second thread.
     pub reading: usize,
     /// True if metadata of the store is dropped from memory when the last connection ends. It suits caches that are
     /// rarely used.
     pub clear_when_idle: bool,
-    /// The longest time for which a client may read nothing of a response, send nothing of a body, or not answer a PING.
+    /// The timeout for a client that stops reading a response, sending a body or acknowledging PINGs.
     pub stall_timeout: Duration,
 }
 
@@ -35,16 +35,15 @@ impl Default for Limits {
     }
 }
 
-/// The longest time that a request waits until its NAR may be read.
+/// The timeout for acquiring a reader permit.
 pub(super) const PERMIT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Each client may use one part in this many of the NARs that are sent at a time, and of the threads that wait for
-/// clients.
+/// One client may use 1/N of the transfer permits and of the reader threads.
 pub(super) const CLIENT_SHARE_DIVISOR: usize = 4;
-/// The longest time that a client may take to send the head of a request, and that a connection may be idle.
+/// The timeout for request headers, which is also the keep-alive idle timeout.
 pub(super) const HEADER_TIMEOUT: Duration = Duration::from_secs(60);
-/// The longest time until a client's first request, including the TLS handshake.
+/// The timeout for the first request, including the TLS handshake.
 pub(super) const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// The largest size of a request's head, in bytes.
+/// The maximum size of the request headers, in bytes.
 pub(super) const MAX_HEADER_BYTES: usize = 32 << 10;
 /// The size of a connection's receive buffer, in bytes.
 pub(super) const READ_BUFFER_SIZE: usize = 128 << 10;

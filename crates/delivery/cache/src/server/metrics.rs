@@ -15,7 +15,7 @@ const OUTCOMES: [&str; 4] = ["done", "missing", "refused", "failed"];
 pub(super) struct RequestCounts([[AtomicU64; 4]; 4]);
 
 impl RequestCounts {
-    /// Counts a request that has been answered.
+    /// Counts a completed request.
     pub(super) fn add(&self, method: &Method, target: Option<&Target<'_>>, status: StatusCode) {
         let kind = match target {
             _ if method == Method::PUT => 2,

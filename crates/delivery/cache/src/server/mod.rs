@@ -60,7 +60,7 @@ pub trait Closures: std::fmt::Debug + Send + Sync {
     fn fetcher(&self, hash: PathHash) -> BoxFuture<'_, Option<Arc<Fetcher>>>;
 }
 
-/// The security of connections.
+/// The transport security and client authentication mode.
 pub enum Security {
     /// Plain HTTP for everyone.
     Plain,
@@ -68,13 +68,13 @@ pub enum Security {
     Local(icefield_pki::LocalToken),
     /// TLS with the keyring of a machine of a cluster.
     Keyring(icefield_client::Keyring),
-    /// The same, but only for nodes and servers of the cluster.
+    /// mTLS, restricted to the nodes and servers of the cluster.
     Members(icefield_client::Keyring),
     /// TLS with any other certificate.
     Certificate(Arc<icefield_pki::rustls::ServerConfig>),
 }
 
-/// A cache server that listens.
+/// A cache server with a bound listener.
 #[derive(Debug)]
 pub struct Server {
     listener: tokio::net::TcpListener,
@@ -104,7 +104,7 @@ impl Server {
         self.address
     }
 
-    /// Serves until `end` completes, and then answers the requests that are under way.
+    /// Serves until `end` completes, then drains in-flight requests.
     pub async fn run_until(self, security: Security, end: impl Future<Output = ()>) {
         connection::serve(self.listener, security, self.cache, end).await;
     }

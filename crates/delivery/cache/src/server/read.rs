@@ -25,7 +25,7 @@ use crate::store_path::PathHash;
 /// The content type of NARs. `NARINFO` is that of narinfos.
 const NAR: &str = "application/x-nix-nar";
 const NARINFO: &str = "text/x-nix-narinfo";
-/// The number of bytes that are read from a file at a time. `BUFFERED_CHUNKS` such pieces may wait to be sent.
+/// The read size for files, in bytes. Up to `BUFFERED_CHUNKS` chunks are buffered.
 const CHUNK_SIZE: usize = 256 << 10;
 const BUFFERED_CHUNKS: usize = 2;
 /// The largest file, in bytes, that is verified completely before any of it is sent.
@@ -182,8 +182,8 @@ impl Service {
         Err(not_found())
     }
 
-    /// Sends a NAR's file. If it was not verified since it was last written, this happens while it is sent, and the
-    /// last piece is held back until the hash is known to be right.
+    /// Serves a NAR file. If it changed since it was last verified, it is hashed while streaming, and the last chunk is withheld until the
+    /// hash matches.
     async fn nar_file(
         &self,
         directory: &Arc<Directory>,
@@ -240,7 +240,7 @@ impl Service {
                     let _ = permit.send(&sender, Ok(last));
                 }
                 (Ok(()), None) => {}
-                // If the channel is full, the client learns of the error by the early end of the body.
+                // If the channel is full, the client sees a truncated body instead.
                 (Err(error), _) => {
                     let _ = sender.try_send(Err(error));
                 }
@@ -286,7 +286,7 @@ fn read_ahead(file: File, range: Range<u64>, permit: BlockingPermit) -> Body {
     let length = range.end - range.start;
     tokio::task::spawn_blocking(move || {
         if let Err(error) = chunks(&file, range, |chunk| permit.send(&sender, Ok(chunk))) {
-            // If the channel is full, the client learns of the error by the early end of the body.
+            // If the channel is full, the client sees a truncated body instead.
             drop(sender.try_send(Err(error)));
         }
     });

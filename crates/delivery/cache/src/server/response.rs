@@ -9,7 +9,7 @@ use super::Body;
 
 pub(super) type HttpResponse = Response<Body>;
 
-/// The reason why a request is refused: a status, and a message for people.
+/// An error response: a status and a human-readable message.
 #[derive(Debug)]
 pub(super) struct Rejection {
     pub(super) status: StatusCode,
@@ -34,7 +34,7 @@ impl Rejection {
         Self::new(StatusCode::FORBIDDEN, "this machine was removed from the cluster")
     }
 
-    /// Too many requests of this kind are under way.
+    /// The concurrency limit for this kind of request is reached.
     pub(super) fn busy() -> Self {
         Self::new(StatusCode::SERVICE_UNAVAILABLE, "too many concurrent transfers; retry in a second")
     }
@@ -84,7 +84,7 @@ impl From<io::Error> for Rejection {
     }
 }
 
-/// Returns a response with a message for people.
+/// Returns a plain-text response.
 pub(super) fn text(status: StatusCode, text: impl Into<Bytes>) -> HttpResponse {
     build_response(status, "text/plain; charset=utf-8", Body::Whole(text.into()))
 }

@@ -15,14 +15,14 @@ use crate::blocking_permit::BlockingPermit;
 use crate::narinfo::is_file_name;
 use crate::store_path::PathHash;
 
-/// Answers requests.
+/// The HTTP request handler.
 pub(super) struct Service {
     pub(super) cache: Arc<Cache>,
-    /// Limits the uploads that are checked at a time.
+    /// Limits concurrent uploads.
     pub(super) uploads: Semaphore,
-    /// Limits the NARs that are sent at a time.
+    /// Limits concurrent NAR transfers.
     pub(super) sending: Arc<Semaphore>,
-    /// Limits the threads that wait for clients.
+    /// Limits the threads blocked on clients.
     reading: Arc<Semaphore>,
     /// The limits of each client.
     pub(super) clients: ClientLimitTable,
@@ -31,10 +31,10 @@ pub(super) struct Service {
     pub(super) counts: RequestCounts,
 }
 
-/// The subject of a request.
+/// The resource that a request addresses.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Target<'a> {
-    /// A description of this server for people.
+    /// The landing page.
     Home,
     /// The health check.
     Health,
@@ -104,7 +104,7 @@ impl Service {
         &self.cache.limits
     }
 
-    /// Waits for the permission to let a thread wait for a client.
+    /// Acquires a permit to block a thread on this client.
     pub(super) async fn blocking_permit(&self, client: &ClientLimits) -> Result<BlockingPermit, Rejection> {
         let permits = async {
             let own = Arc::clone(&client.reading).acquire_owned().await?;
@@ -116,13 +116,13 @@ impl Service {
         }
     }
 
-    /// Answers a request. Errors become answers as well.
+    /// Handles a request, converting errors to responses.
     pub(super) async fn handle(&self, request: Request<Incoming>, client: &ClientLimits) -> HttpResponse {
         let (head, body) = request.into_parts();
         let target = Target::of(head.uri.path(), head.uri.query());
         let result = match &target {
             None => Err(Rejection::not_found("not a Nix binary cache URL")),
-            // A client that repeats an interrupted upload learns by this which NARs it need not send again.
+            // This lets a client that retries an interrupted push skip the NARs that it has already uploaded.
             Some(Target::Nar(name, _)) if head.method == Method::HEAD && self.is_pending_upload(name, &head.headers) => {
                 Ok(text(StatusCode::OK, ""))
             }
@@ -164,7 +164,7 @@ mod tests {
     use super::*;
 
     proptest! {
-        /// No request path leads out of the directory that it names.
+        /// No request path escapes its directory.
         #[test]
         fn no_path_leads_out_of_its_directory(path in "/(nar/|log/|realisations/|debuginfo/)?([.]{0,3}|/|[a-z0-9!:%^~-]{1,4}|\\PC){0,8}") {
             if let Some(Target::Nar(name, _) | Target::Extra(name)) = Target::of(&path, None) {

@@ -23,9 +23,9 @@ use crate::hash::Hash;
 use crate::narinfo::{MAX_NARINFO_SIZE, NarInfo};
 use crate::store_path::PathHash;
 
-/// The number of pieces of a body that may wait for the disk.
+/// The number of body chunks buffered ahead of the disk writer.
 const BUFFERED_CHUNKS: usize = 4;
-/// The amount of a refused body that is read, in bytes. `DRAIN_TIMEOUT` is the longest time for that.
+/// The maximum number of bytes drained from a rejected request, within `DRAIN_TIMEOUT`.
 const MAX_DRAIN_BYTES: usize = 256 << 20;
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -106,7 +106,7 @@ impl Service {
         Ok(text(StatusCode::OK, Bytes::new()))
     }
 
-    /// True if a NAR has been uploaded completely and waits for its narinfo. Only clients that may upload are told so.
+    /// True if a NAR is fully uploaded and only its narinfo is pending. Only clients authorized to upload can see this.
     pub(super) fn is_pending_upload(&self, name: &str, headers: &HeaderMap) -> bool {
         let directory = if self.cache.tokens.admits(headers) { self.cache.directory.as_ref() } else { None };
         directory.is_some_and(|directory| directory.incoming(name).exists())
@@ -271,7 +271,7 @@ async fn drain(body: &mut Incoming) {
     }
 }
 
-/// Stores an uploaded NAR while it is checked, and moves it to the place where it waits for its narinfo.
+/// Verifies an uploaded NAR while writing it, then stages it until its narinfo arrives.
 fn receive(
     directory: &Directory,
     name: &str,

@@ -5,8 +5,7 @@ use std::time::{Duration, SystemTime};
 
 use crate::store_path::{PathHash, StorePath};
 
-/// The precision of file times. If a directory changed less than this before it was read, a later change may have the same
-/// time and go unnoticed.
+/// The granularity of mtimes. If a directory is read within this time of a change, a later change may get the same mtime and go unnoticed.
 const MTIME_GRANULARITY: Duration = Duration::from_millis(50);
 
 /// The names in a store's directory, by their hash.

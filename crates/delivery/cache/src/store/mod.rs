@@ -1,5 +1,5 @@
-//! Read-only access to a real Nix store. The store's directory tells which paths exist, the `nix` program has their
-//! metadata, and NARs are made by reading the paths.
+//! Read-only access to a local Nix store. Paths are discovered by listing the store directory, metadata comes from the `nix` CLI, and NARs
+//! are serialized on the fly.
 
 mod index;
 mod query;
@@ -31,7 +31,7 @@ use crate::store_path::{PathHash, StoreDir, StorePath};
 const NARINFO_CACHE_SIZE: usize = 20_000;
 /// The number of bytes of a NAR that are sent at a time.
 const CHUNK_SIZE: usize = 256 << 10;
-/// The number of pieces that may wait for a client that is slower than the disk.
+/// The number of chunks buffered for a client that is slower than the disk.
 const BUFFERED_CHUNKS: usize = 2;
 /// The size in bytes from which a file is read by the thread that sends it, if many NARs are being sent.
 const INLINE_READ_SIZE: u64 = 256 << 10;
@@ -41,7 +41,7 @@ const INLINE_READ_SIZE: u64 = 256 << 10;
 pub struct NixStore {
     nix: Arc<Nix>,
     dir: StoreDir,
-    /// The directory on this machine that has the paths.
+    /// The physical store directory.
     real: PathBuf,
     index: Mutex<Index>,
     narinfo_cache: Mutex<HashMap<PathHash, Arc<StoreEntry>>>,
@@ -52,7 +52,7 @@ pub struct NixStore {
 pub(crate) struct StoreEntry {
     pub(crate) info: Arc<NarInfo>,
     stamp: FileStamp,
-    /// The text that clients get, created at the first request.
+    /// The response body, rendered on first request.
     pub(crate) response: OnceLock<NarInfoResponse>,
     /// True if the NAR's hash was verified since the path was found.
     verified: AtomicBool,
@@ -64,23 +64,23 @@ impl NixStore {
         Self { nix: Arc::new(nix), dir, real, index: Mutex::default(), narinfo_cache: Mutex::default() }
     }
 
-    /// Returns the directory that is part of its paths' names.
+    /// Returns the logical store directory.
     pub fn dir(&self) -> &StoreDir {
         &self.dir
     }
 
-    /// Drops everything that is kept in memory.
+    /// Clears the in-memory caches.
     pub(crate) fn forget(&self) {
         *self.index.lock() = Index::default();
         *self.narinfo_cache.lock() = HashMap::new();
     }
 
-    /// Returns these paths and everything that they need, as far as the store has them.
+    /// Returns the closure of `paths`, omitting paths that are not in the store.
     pub(crate) async fn closure(&self, paths: &[StorePath]) -> Result<HashMap<StorePath, NarInfo>, QueryError> {
         self.nix.path_info(&self.dir, paths, true).await
     }
 
-    /// Returns the place of a path on this machine.
+    /// Returns the physical location of a store path.
     pub(crate) fn real_path(&self, info: &NarInfo) -> PathBuf {
         self.real.join(info.path.as_str())
     }
@@ -128,8 +128,8 @@ impl NixStore {
         std::fs::symlink_metadata(self.real_path(info)).ok().as_ref().map(FileStamp::from)
     }
 
-    /// Sends the bytes of a path's NAR from `from` up to `to` while the path is read. If the whole NAR does not have
-    /// the hash that the store recorded, an error comes in place of the last piece.
+    /// Streams the byte range `from..to` of a path's NAR. If the NAR does not match the hash that the store recorded, an error replaces the
+    /// last chunk.
     ///
     /// With `ahead`, one thread reads the next piece while another one sends the piece before. That is faster for a
     /// single client. If there are more clients than CPUs, the thread that sends a file should read it as well.
@@ -157,7 +157,7 @@ impl NixStore {
             };
             if let Err(error) = sent {
                 tracing::warn!(%error, path = %path.display(), "NAR transfer aborted");
-                // If the channel is full, the client learns of the error by the early end of the body.
+                // If the channel is full, the client sees a truncated body instead.
                 drop(parts.try_send(Err(error)));
             }
         });

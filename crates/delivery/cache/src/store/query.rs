@@ -14,13 +14,12 @@ use crate::compression::Compression;
 use crate::narinfo::NarInfo;
 use crate::store_path::{StoreDir, StorePath};
 
-/// The longest time that `nix` may take to answer.
+/// The timeout of a `nix path-info` call.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 /// The largest number of paths in one query.
 const MAX_BATCH_SIZE: usize = 500;
 
-/// Queries the real `nix` for the metadata of paths. Requests that arrive while a query runs are collected and share
-/// the next query.
+/// Queries path metadata with `nix path-info`. Requests that arrive during a query are batched into the next one.
 #[derive(Debug)]
 pub struct Nix {
     program: OsString,
@@ -32,19 +31,19 @@ pub struct Nix {
 
 type Reply = oneshot::Sender<Result<Option<NarInfo>, QueryError>>;
 
-/// The reasons why Nix does not return metadata.
+/// An error querying path metadata.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum QueryError {
-    /// The program cannot be started, or the store's directory cannot be read.
+    /// `nix` cannot be started, or the store directory cannot be read.
     #[error("cannot query the Nix store: {0}; check that Nix is installed and this user can read the store")]
     Io(Arc<io::Error>),
-    /// The program takes too long.
+    /// `nix` timed out.
     #[error("nix timed out after {} seconds", QUERY_TIMEOUT.as_secs())]
     TimedOut,
-    /// The program fails.
+    /// `nix` exited with an error.
     #[error("nix path-info failed: {0}")]
     Failed(String),
-    /// The program's output is not understood.
+    /// The output of `nix` cannot be parsed.
     #[error("cannot parse the output of nix path-info: {0}")]
     InvalidOutput(String),
 }
@@ -55,7 +54,7 @@ impl From<io::Error> for QueryError {
     }
 }
 
-/// The program's output for one path. Which fields are missing depends on the version.
+/// One entry of `nix path-info --json`. The fields present depend on the Nix version.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct PathInfo {
@@ -83,7 +82,7 @@ impl Nix {
     pub(super) async fn info(self: &Arc<Self>, dir: &StoreDir, path: StorePath) -> Result<Option<NarInfo>, QueryError> {
         let this = Arc::clone(self);
         let dir = dir.clone();
-        // A separate task continues even if this client has gone, because others may wait for the same answer.
+        // Spawn a task, so that cancelling this caller does not cancel the batch that others wait for.
         let query_task = tokio::spawn(async move { this.query_batch(&dir, path).await });
         query_task.await.unwrap_or_else(|_| Err(io::Error::other("query was cancelled").into()))
     }
@@ -123,8 +122,7 @@ impl Nix {
         self.waiting.lock()
     }
 
-    /// Returns the metadata of these paths, and with `closure` of everything that they need. Paths that are not valid
-    /// are left out.
+    /// Returns the metadata of these paths, or of their closure if `closure` is set. Invalid paths are omitted.
     pub(super) async fn path_info(
         &self,
         dir: &StoreDir,
@@ -216,7 +214,7 @@ mod tests {
         tokio::time::timeout(QUERY_TIMEOUT, waiting).await.unwrap();
     }
 
-    /// Creates a replacement for `nix` that knows every path. It answers query N once the file `response-N` exists.
+    /// Creates a fake `nix` that knows every path. It responds to query N once the file `answer-N` exists.
     fn fake_nix(directory: &Path) -> Arc<Nix> {
         const SCRIPT: &str = r#"#!/bin/sh
 cd "${0%/*}"

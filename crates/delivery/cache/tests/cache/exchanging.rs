@@ -116,8 +116,7 @@ async fn one_node_fetches_upstream_and_the_rest_from_peers() {
     assert_eq!(other.status(), 404);
 }
 
-/// Starts a fake node. It answers each request with what `response` returns for the first line. On `None` it does not
-/// answer and keeps the connection open.
+/// Starts a fake peer that responds with what `response` returns for the request line. On `None` it hangs and keeps the connection open.
 pub(crate) async fn fake_peer(response: impl Fn(&str) -> Option<Vec<u8>> + Send + Sync + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
@@ -181,7 +180,7 @@ async fn unresponsive_peer_is_skipped() {
     let half = fake_peer(move |line| line.contains(".narinfo").then(|| narinfo.clone().into_bytes())).await;
     let node = Node::start("n1", &[&unresponsive, &half], &[&origin.url], &trusted).await;
     assert_eq!(icefield_cache::Hash::of(&node.get(&path).await), path.info.nar_hash);
-    // The silent peer is not asked again for the next path.
+    // The unresponsive peer is skipped for the next path.
     let other = SamplePath::new(2, b"x", &[]);
     let before = requests.load(Ordering::SeqCst);
     assert!(node.fetcher.fetch(other.hash()).await.unwrap().is_none());

@@ -10,7 +10,7 @@ use icefield_client::{Http, HttpOptions};
 /// The token that allows uploads.
 pub(crate) const TOKEN: &str = "let-me-in";
 
-/// A cache server in this process. It ends when this value is dropped.
+/// An in-process cache server that shuts down on drop.
 pub(crate) struct TestServer {
     pub(crate) url: String,
     _ending: tokio::sync::oneshot::Sender<()>,

@@ -1,4 +1,4 @@
-//! Clients that read nothing, and the clients that have to wait for them.
+//! Stalled clients, and their effect on other clients.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -38,7 +38,7 @@ async fn unresponsive_http2_client_is_disconnected() {
     let name = "127.0.0.1".try_into().unwrap();
     let mut unresponsive = TlsConnector::from(config).connect(name, stream).await.unwrap();
     assert_eq!(unresponsive.get_ref().1.alpn_protocol(), Some(&b"h2"[..]));
-    // It sends the beginning of HTTP/2 with empty settings, and never answers anything after that.
+    // Send the HTTP/2 preface and empty SETTINGS, then never respond.
     unresponsive.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
     let mut reported = Vec::new();
     drop(timeout(Duration::from_secs(20), unresponsive.read_to_end(&mut reported)).await.unwrap());

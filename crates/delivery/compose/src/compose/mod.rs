@@ -1,6 +1,6 @@
-//! Turns a Compose file into an Icefield declaration, with a note on everything that is changed or left out.
+//! Converts a Compose file to `icefield.star`, with a note for everything that is changed or skipped.
 //!
-//! It does no I/O: [`ProjectFiles`] answers for the files beside the Compose file.
+//! It does no I/O: other project files are accessed through [`ProjectFiles`].
 
 mod mounts;
 mod ports;
@@ -15,18 +15,18 @@ use std::fmt;
 
 pub use project::convert;
 
-/// The largest Compose file, and the largest file beside it that is worth reading, in bytes.
+/// The size limit for the Compose file and the files that it references, in bytes.
 pub const MAX_FILE_SIZE: usize = 1 << 20;
 
 /// The directory of a Compose file. Paths are relative to it and contain no `..`.
 pub trait ProjectFiles {
-    /// Returns the kind of thing at a path.
+    /// Returns the file type at a path.
     fn kind(&self, path: &str) -> ProjectEntry;
     /// Reads a file. Returns `None` if it is missing, not text, or larger than [`MAX_FILE_SIZE`].
     fn read(&self, path: &str) -> Option<String>;
 }
 
-/// The kind of thing at a path of a project.
+/// The file type at a project path.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ProjectEntry {
     /// Nothing, or a directory without entries.
@@ -48,10 +48,10 @@ pub struct ComposeConversion {
     pub notes: Vec<ComposeNote>,
 }
 
-/// A part of a Compose file that is changed or left out, or that needs a step by hand.
+/// A note about a Compose setting that was changed or skipped, or that needs manual action.
 #[derive(Debug)]
 pub struct ComposeNote {
-    /// The service's name in the declaration; `None` for the whole file.
+    /// The converted service name; `None` for a note about the whole file.
     pub service: Option<String>,
     /// The message, in one line without control characters.
     pub message: String,
@@ -66,7 +66,7 @@ impl fmt::Display for ComposeNote {
     }
 }
 
-/// The reason why a Compose file has no declaration.
+/// An error converting a Compose file.
 #[derive(Debug, thiserror::Error)]
 pub enum ComposeError {
     /// The text is not YAML, or its aliases or its depth exceed the parser's budget.

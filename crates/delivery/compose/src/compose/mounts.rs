@@ -14,7 +14,7 @@ struct MountTable {
     targets: BTreeSet<String>,
     /// The name of each volume, by its source in the Compose file.
     volumes: BTreeMap<String, String>,
-    /// The paths at which the image has what a directory of the project would have covered.
+    /// The targets of bind mounts that were dropped because the image already contains their files.
     in_image: Vec<String>,
     mounts: SourceList,
     files: Vec<String>,
@@ -87,7 +87,7 @@ impl ServiceReader<'_> {
         Ok(())
     }
 
-    /// Reserves a path in the container, and returns it in its plain form.
+    /// Reserves a mount point in the container, and returns it normalized.
     fn claim(&mut self, path: &str, table: &mut MountTable) -> Option<String> {
         let target = normalize_absolute(path).filter(|target| table.targets.insert(target.clone()));
         if target.is_none() {

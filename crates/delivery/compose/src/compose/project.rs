@@ -1,4 +1,4 @@
-//! Relates the services of a Compose file to each other, and writes the declaration.
+//! Resolves the dependencies between Compose services, and generates the Starlark file.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -80,7 +80,7 @@ pub fn convert(
     Ok(ComposeConversion { starlark, notes })
 }
 
-/// Gives each service that runs the image of another one's build that same build. Otherwise the name would be pulled from a registry.
+/// If a service uses an image that another service builds, gives it the same build. Otherwise the image would be pulled from a registry.
 fn share_builds(services: &mut [(String, Yaml)], variables: &mut ComposeVariables) -> Result<(), ComposeError> {
     for at in 0..services.len() {
         let keys = &services[at].1;
@@ -111,7 +111,7 @@ fn report_top_level(mut root: Yaml, notes: &mut Vec<String>) {
     notes.extend(root.unread("").iter().map(|key| unsupported_note(key)));
 }
 
-/// Settles everything that depends on other services: ports, order and shared volumes. Returns the names of the jobs.
+/// Resolves cross-service settings: ports, startup order and shared volumes. Returns the names of the jobs.
 fn resolve_dependencies(drafts: &mut [ServiceDraft], notes: &mut Vec<String>) -> BTreeSet<String> {
     let names: BTreeMap<_, _> = drafts.iter().map(|draft| (draft.compose_name.clone(), draft.name.clone())).collect();
     let awaited = |wanted: &str| -> BTreeSet<String> {
@@ -153,7 +153,7 @@ fn resolve_dependencies(drafts: &mut [ServiceDraft], notes: &mut Vec<String>) ->
     jobs
 }
 
-/// Writes the nodes. Each has room for all replicas, so that only ports constrain the placement.
+/// Generates the nodes. Each can fit all replicas, so that only ports constrain placement.
 fn machines(drafts: &[ServiceDraft], notes: &mut Vec<String>) -> String {
     if drafts.iter().any(|draft| draft.memory.is_none()) {
         notes.push(format!("memory is a hard limit; services without one in the Compose file get {DEFAULT_MEMORY}MiB"));

@@ -11,7 +11,7 @@ use crate::yaml::Yaml;
 /// The most items of one list or map of a service.
 const MAX_ITEMS: usize = 500;
 
-/// A service on its way into the declaration. Lists hold Starlark source.
+/// A service being converted. Lists hold Starlark source.
 #[derive(Default)]
 pub(crate) struct ServiceDraft {
     pub(crate) compose_name: String,
@@ -30,9 +30,9 @@ pub(crate) struct ServiceDraft {
     pub(crate) published_ports: usize,
     /// The services that it waits for, each with its condition.
     pub(crate) dependencies: Vec<(String, String)>,
-    /// The texts in which it may name other services: variables, commands and files.
+    /// Strings that may mention other services: variables, commands and file contents.
     pub(crate) texts: Vec<String>,
-    /// The volumes and writable directories that another service could have, too.
+    /// The volumes and writable directories that other services might share.
     pub(crate) storage: BTreeSet<String>,
     pub(crate) replicas: u64,
     pub(crate) millicores: u64,

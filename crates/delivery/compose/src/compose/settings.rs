@@ -1,4 +1,4 @@
-//! Replicas, resources, health checks, restarts and the surroundings of a service's program.
+//! Replicas, resources, health checks, restart policy and process settings.
 
 use super::service::ServiceReader;
 use crate::starlark::{SourceList, enclose, quote};

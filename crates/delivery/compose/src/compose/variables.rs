@@ -9,14 +9,14 @@ use super::ComposeError;
 use crate::starlark::{one_line, quote};
 use crate::yaml::Yaml;
 
-/// The most bytes of text that a conversion handles, counting each use of a variable and each read of a file.
+/// The expansion budget of a conversion, in bytes. Every variable use and file read counts against it.
 const MAX_BYTES: usize = 8 << 20;
 const MAX_VARIABLES: usize = 1_000;
 const MAX_DEFAULT_DEPTH: usize = 8;
 
 struct ComposeVariable {
     name: String,
-    /// The name in Starlark. It begins with a capital letter, so it hides no function.
+    /// The Starlark identifier. It is capitalized, so it cannot shadow a function.
     identifier: String,
     /// The value from `.env`, or the default. `None` if one must be given.
     value: Option<String>,
@@ -143,7 +143,7 @@ impl ComposeVariables {
         pieces(marked).filter_map(|(_, index)| self.all.get(index?)).all(|one| one.value.as_ref().is_none_or(is_word))
     }
 
-    /// Writes a marked text as an expression. `dollar` is the spelling of a plain `$` in its place.
+    /// Converts a marked string to a Starlark expression. `dollar` is the escape for a literal `$` in that context.
     pub(crate) fn expression(&mut self, marked: &str, dollar: &str) -> String {
         let mut terms = Vec::new();
         for (text, index) in pieces(marked) {

@@ -64,7 +64,7 @@ impl EnvoyGateway<'_> {
         all.filter_map(|one| Some((one, *backend.port_of(&one.ports)?)))
     }
 
-    /// Returns the weighted clusters of a route. Services without replicas are left out, unless all are such.
+    /// Returns the weighted clusters of a route. Services without replicas are omitted, unless no service has any.
     pub(super) fn weighted(&self, backends: &[Backend], is_http2: bool) -> Value {
         let wanted = backends.iter().filter(|backend| backend.weight > 0);
         let has_replicas = |backend: &&Backend| self.replicas(backend).next().is_some();

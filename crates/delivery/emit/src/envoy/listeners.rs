@@ -5,7 +5,7 @@ use super::clusters::cluster_name;
 use super::routes::content_type;
 use super::{Delivery, EnvoyGateway, client_rules, seconds, socket, typed, xds_source};
 
-/// The headers that services believe, and that clients must not set.
+/// Headers that upstreams trust, and that clients therefore must not be able to spoof.
 const SPOOFABLE_HEADERS: [&str; 12] = [
     "forwarded",
     "proxy",
@@ -147,7 +147,7 @@ fn udp_proxy(name: &Name, backend: &Backend) -> Value {
     filter("proxy", "filters.udp.udp_proxy.v3.UdpProxyConfig", proxy)
 }
 
-/// Returns the rule that replaces Envoy's own answer when a route's service cannot be reached.
+/// Returns the local reply mapper for a route whose upstream is unreachable.
 fn fallback(route: &Route) -> Option<Value> {
     let page = route.fallback.as_ref()?;
     let expression = json!({"expression": format!("xds.route_name == '{}'", route.pattern())});

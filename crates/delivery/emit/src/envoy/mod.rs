@@ -41,7 +41,7 @@ pub struct EnvoyResources {
     pub endpoints: Vec<Value>,
 }
 
-/// The way in which a resource gets those that it refers to.
+/// The way referenced resources are delivered: inline, or over xDS.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Delivery {
     Inline,
@@ -79,7 +79,7 @@ impl EnvoyGateway<'_> {
         EnvoyResources { listeners: self.listeners(delivery), routes, clusters, endpoints }
     }
 
-    /// Returns what Envoy needs beside its configuration, and what it will not do as declared.
+    /// Returns notes on the extra files that Envoy needs and the settings that it cannot honor.
     pub fn notes(&self, spec: &Spec) -> Vec<String> {
         let gateway = self.gateway;
         let files = self.certificate_files().into_iter();
@@ -132,7 +132,7 @@ fn secret_file(secret: &Name) -> String {
     format!("secrets/{secret}")
 }
 
-/// Returns the source of resources that polls the xDS server. That holds a request until it has news.
+/// Returns the config source that long-polls the xDS server.
 fn xds_source() -> Value {
     let api = json!({"api_type": "REST", "cluster_names": [XDS], "refresh_delay": "0.02s", "request_timeout": "30s"});
     json!({"api_config_source": api})

@@ -6,11 +6,12 @@ use serde_json::{Map, Value, json};
 use super::listeners::removal;
 use super::{EnvoyGateway, client_rules, seconds, secret_file, typed};
 
-/// The paths that servers read in different ways. Icefield's own proxy refuses those of them whose route is in doubt; Envoy cannot
-/// tell, so it refuses all. Each expression is short, because Envoy limits their size.
+/// Paths that servers normalize differently. Icefield's proxy rejects them only if the route is ambiguous; Envoy cannot tell, so it rejects
+/// them all. The regexes are short because Envoy limits their size.
 const AMBIGUOUS_PATHS: [&str; 2] =
     [r".*(;|\\|//|/\.\.?(/|$)).*", r"(?i).*%(00|2[d-f]|3[0-9b]|[46][1-9a-f]|5[0-9acf]|7[0-9ae]).*"];
-/// A name or an address with at most a port. Any other would miss the routes of its host, though a service may read it as that host.
+/// A hostname or IP address with an optional port. Any other `Host` value could bypass a host's routes while the upstream still treats it
+/// as that host.
 const PLAIN_HOST: &str = r"([\w-]+(\.[\w-]+)*|\[[0-9A-Fa-f:.]+\])(:\d+)?";
 
 pub(super) fn content_type(page: &Page) -> &'static str {
@@ -28,7 +29,7 @@ impl EnvoyGateway<'_> {
         let https =
             if port == Gateway::HTTP && !self.gateway.allow_http { self.ports.get(Gateway::HTTPS) } else { None };
         let host = |host: &&str| {
-            // Envoy takes one virtual host, so that has the routes of the less specific ones, too.
+            // Envoy selects a single virtual host, so each must include the routes of the less specific ones.
             let wildcard =
                 if !host.starts_with('*') { host.find('.').map(|dot| format!("*{}", &host[dot..])) } else { None };
             let hosts = [Some(*host), wildcard.as_deref(), (!host.is_empty()).then_some("")];
@@ -119,7 +120,7 @@ impl EnvoyGateway<'_> {
             "retry_on": "connect-failure,refused-stream,reset-before-request",
             "num_retries": 2,
             "retry_host_predicate": [{"name": "others", "typed_config": others}],
-            // Unlike the timeout of a route, this one ends with the head of the response.
+            // Unlike the route timeout, this one stops once the response headers arrive.
             "per_try_timeout": seconds(route.timeout.unwrap_or(Route::TIMEOUT)),
         });
         json!({"weighted_clusters": self.weighted(backends, is_http2), "timeout": "0s", "retry_policy": retries, "regex_rewrite": rewrite(route)})
@@ -144,7 +145,7 @@ fn to_https(port: u16) -> Value {
     json!({"https_redirect": true, "port_redirect": if port == 443 { 0 } else { port }, "response_code": "PERMANENT_REDIRECT"})
 }
 
-/// Returns the rewrite that strips the beginning of the path; `None` if the route keeps it.
+/// Returns the rewrite that strips the path prefix; `None` if the route keeps it.
 fn rewrite(route: &Route) -> Option<Value> {
     route.strip.as_ref().map(|prefix| json!({"pattern": {"regex": format!(r"^\Q{prefix}\E/?")}, "substitution": "/"}))
 }

@@ -6,7 +6,7 @@ use icefield_spec::NixModule;
 
 use crate::File;
 
-/// The directory, among the modules of a base or a service, that mirrors the declaration's directory.
+/// The subdirectory of a base's or service's modules that mirrors the project directory.
 pub const MODULE_SOURCES: &str = "source";
 
 /// Returns the module's own path, unless that leaves its directory or is no path literal of Nix.

@@ -137,7 +137,7 @@ fn head(out: &mut String, service: &ServiceRevision<'_>, package: Option<&Packag
     }
 }
 
-/// Writes the surroundings of the process besides its user.
+/// Writes the execution settings of the process, except its user.
 fn process(out: &mut String, unit: &Unit) -> Result<(), InvalidReference> {
     let settings = exec_context::settings(unit);
     if !settings.is_empty() {

@@ -8,7 +8,7 @@ use icefield_tsn::NodeSetup;
 use super::mark;
 use crate::time::{WAIT_FOR_SYNC, chrony_config, daemons, udp_ports};
 
-/// Returns the module that keeps the time of a base's nodes. The spec allows no character that Nix would interpret.
+/// Returns the time synchronization module of a base. No escaping is needed, because the spec allows no character that Nix would interpret.
 pub(super) fn time(cluster: &Name, time: &TimeSync) -> String {
     let mut out = mark(cluster);
     out.push_str("{ pkgs, ... }:\n{\n  services.chrony.enable = true;\n  services.chrony.servers = [ ];\n");

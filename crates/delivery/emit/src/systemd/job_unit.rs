@@ -25,7 +25,7 @@ pub(super) fn head(out: &mut String, name: &ServiceName, revision: Revision, job
     }
 }
 
-/// Writes the settings for what happens after the job has ended.
+/// Writes the settings that apply after the job exits.
 pub(super) fn restart(out: &mut String, name: &ServiceName, revision: Revision, job: &Job) {
     if job.schedule.is_none() {
         let _ = writeln!(out, "StateDirectory={COMPLETED_JOBS_DIR}");

@@ -6,7 +6,7 @@ use icefield_spec::{Millis, RestartPolicy};
 
 use crate::limits::restart_interval;
 
-/// Writes the limit of starts, for the section `[Unit]`.
+/// Writes the start rate limit, for the `[Unit]` section.
 pub(super) fn limit(out: &mut String, policy: &RestartPolicy) {
     match policy.attempts {
         None | Some(0) => out.push_str("StartLimitIntervalSec=0\n"),
@@ -17,9 +17,9 @@ pub(super) fn limit(out: &mut String, policy: &RestartPolicy) {
     }
 }
 
-/// Writes the pause, for the section `[Service]`. systemd 240 cannot make it longer with each failure.
+/// Writes the restart delay, for the `[Service]` section. systemd 240 has no exponential backoff.
 pub(super) fn pause(out: &mut String, policy: &RestartPolicy) {
-    /// A constant pause of a tenth of a second would make a program that keeps failing too busy.
+    /// With a constant delay of 100 ms, a crash-looping process would spin.
     const MIN_RESTART_DELAY: Millis = Millis::new(1_000);
     if policy.attempts == Some(0) {
         out.push_str("Restart=no\n");

@@ -1,4 +1,4 @@
-//! The units that keep a node's time, and those that set up its flows. Paths are below `/etc`.
+//! The units for time synchronization and time-sensitive flows. Paths are relative to `/etc`.
 
 use std::fmt::Write as _;
 
@@ -8,7 +8,7 @@ use icefield_tsn::NodeSetup;
 use crate::File;
 use crate::time::{WAIT_FOR_SYNC, chrony_config, daemons};
 
-/// The place of chrony's configuration. AppArmor lets chrony read only this directory.
+/// The path of chrony's configuration. AppArmor lets chrony read only this directory.
 const CONFIG: &str = "chrony/icefield.conf";
 const FLOWS: &str = "icefield-flows.service";
 const RESTARTS: &str = "Restart=always\nRestartSec=2s\n";
@@ -24,10 +24,10 @@ fn unit(cluster: &Name, name: &str, unit: &str, service: &str) -> File {
     File::new(format!("systemd/system/icefield-{name}.service"), text)
 }
 
-/// Returns the configuration of chrony and the units that keep the time on any Linux, by their paths below `/etc`.
+/// Returns the chrony configuration and time synchronization units for any Linux, keyed by path relative to `/etc`.
 pub fn time_files(cluster: &Name, time: &TimeSync) -> Vec<File> {
     let config = format!("{}{}driftfile /var/lib/chrony/icefield.drift\nrtcsync\n", mark(cluster), chrony_config(time));
-    // With an order, a boot that wants both stops the other one first.
+    // With an ordering dependency, a boot that wants both daemons stops the other one first.
     let others = "chrony.service chronyd.service ntp.service ntpsec.service systemd-timesyncd.service";
     let mut files = vec![
         File::new(CONFIG, config),

@@ -13,7 +13,7 @@ use crate::limits::{cpu_weight, kill_mode, stop_timeout};
 use crate::replica::Replica;
 use crate::{files, secrets, exec_context, volumes};
 
-/// Returns true if a replica's file is a quadlet. Podman 4.4 has none that runs to its end, so jobs are plain units.
+/// Returns true if a replica is emitted as a quadlet. Podman 4.4 has no oneshot quadlets, so jobs are plain units.
 pub(super) const fn is_quadlet(service: &ServiceRevision<'_>) -> bool {
     matches!(service.unit.run, Run::Container { .. }) && service.job.is_none()
 }
@@ -134,7 +134,7 @@ fn container(out: &mut String, run: &PodmanRun) {
     out.push_str("Delegate=yes\nKillMode=mixed\n");
 }
 
-/// Writes the surroundings of the replica's process, besides its user.
+/// Writes the execution settings of the replica's process, except its user.
 fn process(
     out: &mut String,
     service: &ServiceRevision<'_>,
@@ -166,7 +166,7 @@ fn process(
     Ok(())
 }
 
-/// Writes the settings that say how the replica ends.
+/// Writes the stop settings.
 fn end(out: &mut String, unit: &Unit, is_container: bool) {
     if let Some(stop) = unit.stop {
         let _ = writeln!(out, "KillSignal={}", stop.signal.name());

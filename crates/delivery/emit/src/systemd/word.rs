@@ -1,4 +1,4 @@
-//! Words in the syntax of systemd units.
+//! Quoting and escaping for systemd unit files.
 
 use std::fmt::Write;
 

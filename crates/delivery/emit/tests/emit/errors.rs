@@ -1,4 +1,4 @@
-//! Checks that a value that cannot be written is refused, with an error that names the service and the place.
+//! Checks that unsupported values are rejected, with an error that names the service and the field.
 
 use crate::common::{emit, name, plans, shop};
 use icefield_emit::Target;

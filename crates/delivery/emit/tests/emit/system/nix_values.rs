@@ -1,4 +1,4 @@
-//! Checks with the real Nix that any text and any option of a user reaches its place unchanged.
+//! Checks with real Nix that arbitrary strings and options survive escaping.
 
 use std::collections::BTreeMap;
 
