@@ -1,4 +1,4 @@
-//! Add-ons: programs named `icefield-NAME`, which `icefield NAME` runs as Cargo runs its external subcommands.
+//! Add-ons: executables named `icefield-NAME`, which `icefield NAME` runs like Cargo's external subcommands.
 //!
 //! An add-on is looked for beside the `icefield` binary, then in `PATH`. It replaces the process, so it has the same standard
 //! streams, receives the signals and sets the exit code. It gets the arguments after its name, and two environment variables:

@@ -20,7 +20,7 @@ use crate::images::{self, ImageSources};
 use crate::login_file::LoginFile;
 use crate::packages;
 
-/// The options for building programs and getting images.
+/// The options for Nix builds and container images.
 #[derive(Debug, Clone, Args)]
 #[command(next_help_heading = "Building")]
 pub(crate) struct BuildOptions {
@@ -56,10 +56,10 @@ pub(crate) struct BuildOptions {
     /// Pull public images through this registry mirror
     #[arg(long, env = "ICEFIELD_REGISTRY_MIRROR", value_name = "URL")]
     registry_mirror: Option<String>,
-    /// The cluster that has the logins for registries.
+    /// The cluster to fetch registry credentials from.
     #[arg(skip)]
     cluster: Option<ClusterArgs>,
-    /// The logins for registries, if there is no way to ask the cluster.
+    /// Prefetched registry credentials, for builds that cannot reach the cluster.
     #[arg(skip)]
     pub(crate) logins: Vec<(RegistryLoginRequest, RegistryLogin)>,
     /// The NixOS options that a flake's virtual machine may not set.
@@ -73,7 +73,7 @@ pub(crate) struct BuildOptions {
     pub(crate) evaluate_only: bool,
 }
 
-/// The options for the Nix program and its store.
+/// The options that select the Nix executable and store.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct NixArgs {
     /// The Nix executable [default: nix in PATH]
@@ -97,7 +97,7 @@ pub(crate) struct Scope<'a> {
 #[derive(Debug, Default)]
 pub(crate) struct Builds {
     pub(crate) built: Vec<Built>,
-    /// The number of results that had been built before from the same input.
+    /// The number of cached results.
     pub(crate) known: usize,
     /// The source files that the results depend on.
     pub(crate) watched: Vec<PathBuf>,
@@ -247,7 +247,7 @@ impl BuildOptions {
         Ok(Builds { watched, ..builds })
     }
 
-    /// Returns the program for systems and images.
+    /// Returns the icefield binary to embed in systems and images.
     pub(crate) fn program(&self) -> PathBuf {
         self.program.clone().unwrap_or_else(|| crate::own_binary().into())
     }
@@ -387,7 +387,7 @@ pub(crate) fn build_services(spec: &mut Spec, directory: &Path, build: &BuildOpt
     Ok(())
 }
 
-/// Builds only what Nix builds of them.
+/// Builds only the Nix closures of a spec's services.
 pub(crate) fn build_closures(spec: &mut Spec, directory: &Path, build: &BuildOptions) -> Result<(), CommandError> {
     if is_needed(spec, false) {
         let scope = Scope { directory, bases: false };

@@ -5,7 +5,7 @@ use clap::Args;
 use icefield_clock::{CHRONY_ADDRESS, ClockConfig, SEGMENT_PATH};
 use icefield_emit::CHRONY_SOCKET;
 
-/// The way to the chrony of this machine.
+/// The address of the local chronyd.
 #[derive(Debug, Args)]
 pub struct ChronyArgs {
     /// The address of chronyd's command port, used to read the clock error

@@ -26,12 +26,12 @@ impl CommandError {
         Self { message: message.into(), causes: Vec::new(), hints: Vec::new(), code: 1 }
     }
 
-    /// Creates an error that prints nothing, because everything has been said.
+    /// Creates an error that prints nothing, for failures that were already reported.
     pub fn silent() -> Self {
         Self::new("")
     }
 
-    /// Creates an error with a message, and adds `cause` with everything that led to it.
+    /// Creates an error with a message and the source chain of `cause`.
     pub fn caused_by(message: impl Into<String>, cause: &dyn Error) -> Self {
         let mut error = Self::new(message);
         let mut next = Some(cause);
@@ -77,7 +77,7 @@ impl CommandError {
         self.code
     }
 
-    /// Returns the error as text for people; empty if everything has been said.
+    /// Formats the error for display; empty if it was already reported.
     pub(crate) fn text(&self) -> String {
         if self.message.is_empty() {
             return String::new();

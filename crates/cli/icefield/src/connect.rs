@@ -1,4 +1,4 @@
-//! Clients of the cluster that a command is for.
+//! Finds the target cluster and creates clients for it.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -14,11 +14,11 @@ use crate::environment::variable;
 use crate::login_file::LoginFile;
 use crate::{dev, output, render};
 
-/// A wait of zero: the server answers at once with the present state.
+/// Disables long polling: the server responds immediately with the current state.
 pub const NO_WAIT: Duration = Duration::ZERO;
 
-/// The connections of a user to the servers. Each request has its own, because `icefield logs` reads several logs by turns. In a
-/// shared connection, those that wait would leave no room for the others.
+/// The HTTP settings for users. Each request gets its own connection, because `icefield logs` reads several streams in turn: on a shared
+/// connection, the stalled ones would exhaust the flow-control window.
 pub(crate) const USER_HTTP: HttpOptions = HttpOptions {
     connect: Duration::from_secs(2),
     idle: Duration::from_secs(15),
@@ -65,7 +65,7 @@ pub fn now() -> Timestamp {
     Timestamp::EPOCH + now.into()
 }
 
-/// Warns on standard error that the user's token ends soon.
+/// Warns on stderr that the user's token expires soon.
 pub(crate) fn warn_token_expiry(ends: Timestamp) {
     output::print_to_stderr(&render::token_end(ends, now()));
 }
@@ -96,7 +96,7 @@ fn client_for(urls: &[String]) -> Result<Client, CommandError> {
     }
 }
 
-/// Returns a client that trusts only the CA that the token names.
+/// Returns a client that trusts only the CA pinned in the token.
 pub(crate) fn pinned(urls: Vec<String>, token: &UserToken) -> Client {
     anonymous(urls, token.authority()).with_token(&token.reveal()).on_token_expiry(warn_token_expiry)
 }
@@ -154,7 +154,7 @@ pub(crate) fn server_urls(urls: &[String]) -> Result<Vec<String>, CommandError> 
     Ok(urls)
 }
 
-/// Checks the URL of a server or a cache, and returns it without slashes at its end.
+/// Validates a server or cache URL, and strips trailing slashes.
 pub(crate) fn checked(url: &str) -> Result<String, CommandError> {
     let host = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
     match host.filter(|host| !host.is_empty() && !host.contains(char::is_whitespace)) {
@@ -166,13 +166,13 @@ pub(crate) fn checked(url: &str) -> Result<String, CommandError> {
 
 /// Creates the runtime of a command: one thread is enough for a client.
 pub fn runtime() -> Result<tokio::runtime::Runtime, CommandError> {
-    // An agent measures its node every ten seconds, which is just when an unused thread would end by default.
+    // An agent samples its node every ten seconds, which is exactly when an idle thread would exit by default.
     let keep_alive = std::time::Duration::from_secs(15);
     let runtime = tokio::runtime::Builder::new_current_thread().thread_keep_alive(keep_alive).enable_all().build();
     runtime.map_err(|error| CommandError::caused_by("cannot start the async runtime", &error))
 }
 
-/// Returns the file with the CAs that this machine trusts for public servers. Nix looks for it in the same places.
+/// Returns the path of the system CA bundle. Nix searches the same locations.
 pub fn ca_bundle_path() -> PathBuf {
     let found = variable("NIX_SSL_CERT_FILE").or_else(|| variable("SSL_CERT_FILE"));
     found.map_or_else(|| "/etc/ssl/certs/ca-certificates.crt".into(), PathBuf::from)

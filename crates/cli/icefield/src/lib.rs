@@ -1,7 +1,7 @@
 //! The `icefield` command: the only place where the crates are wired together.
 //!
-//! Each subcommand is a file of `commands`; `dev` runs a whole cluster on this machine; `render` turns answers of the API into
-//! text. Libraries print nothing and read no environment variables: all of that happens here.
+//! Each subcommand is a module of `commands`; `dev` runs a local cluster; `render` formats API responses. Libraries print nothing and read
+//! no environment variables: all of that happens here.
 //!
 //! The public items are what add-ons need to behave like built-in commands; see [`addon`]. They are released together with the
 //! add-ons in this repository, and are not a stable interface.

@@ -25,7 +25,7 @@ pub(crate) fn local_secret(name: &Name) -> Result<String, CommandError> {
     token_or_file(&value.to_string_lossy())
 }
 
-/// Reads a secret of which every byte counts. Returns `None` if its variable is not set.
+/// Reads a secret verbatim. Returns `None` if its variable is not set.
 pub fn local_secret_bytes(name: &Name) -> Result<Option<Vec<u8>>, CommandError> {
     let Some(value) = variable(&secret_variable(name)) else { return Ok(None) };
     let Some(path) = value.to_str().and_then(|text| text.strip_prefix('@')) else { return Ok(Some(value.into_vec())) };

@@ -1,4 +1,4 @@
-//! The merge of several logs into one, in the order of time.
+//! Merges several logs in chronological order.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -10,13 +10,13 @@ use icefield_client::LogLine;
 use icefield_spec::Timestamp;
 use tokio::time::{Instant, sleep_until};
 
-/// The time for which a new line waits for earlier ones of replicas that were silent. Their clocks and connections differ a little.
+/// The time that a new line waits for earlier ones from idle replicas, to absorb clock skew and network latency.
 const REORDER_WINDOW: Duration = Duration::from_millis(200);
 
-/// The time after which a followed log that sends nothing counts as silent. A stalled agent must not hold up the others.
+/// The time after which a followed log that sends nothing counts as idle. A stalled agent must not block the others.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The most bytes of last lines that are kept until all logs have been read.
+/// The size limit of the tail buffer, in bytes.
 const TAIL_BYTES: usize = 64 << 20;
 
 /// Lines of one log that have arrived together.
@@ -38,11 +38,11 @@ pub(crate) struct SourceLine {
 #[derive(Debug)]
 pub(crate) enum Merged<E> {
     Line(SourceLine),
-    /// A log has ended with this error. The others go on.
+    /// A log failed with this error. The others continue.
     Ended(E),
 }
 
-/// Merges logs. It holds at most one piece of each, and the last lines if only those are wanted.
+/// Merges logs. Buffers at most one chunk of each, plus the tail if only that is requested.
 pub(crate) struct LogMerge<E> {
     follow: bool,
     sources: Vec<LogSource<E>>,

@@ -1,4 +1,4 @@
-//! The doubts about the order of merged logs. Each node stamps lines by its own clock.
+//! Detects ambiguous ordering in merged logs. Each node timestamps lines with its own clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,10 +14,10 @@ pub(crate) struct LogOrder {
     last: Option<(Option<Name>, Option<Duration>)>,
 }
 
-/// The judgement of one line.
+/// The uncertainty of one line's timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Uncertainty {
-    /// The most by which its time is wrong, if that is known.
+    /// The error bound, if known.
     pub(crate) error: Option<Nanos>,
     /// True if it may have been written before the line above it.
     pub(crate) may_be_earlier: bool,
@@ -34,7 +34,7 @@ impl LogOrder {
         !self.clocks.is_empty()
     }
 
-    /// Judges the next line, which `node` has stamped with `at`.
+    /// Returns the uncertainty of the next line, which `node` timestamped with `at`.
     pub(crate) fn next(&mut self, node: Option<&Name>, at: Option<Timestamp>) -> Uncertainty {
         let error = node.zip(at).and_then(|(node, at)| self.clocks.get(node)?.error_at(at));
         let bounded = at.zip(error).map(|(at, error)| (Duration::from_millis(at.millis()), error.duration()));

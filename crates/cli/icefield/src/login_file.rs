@@ -32,7 +32,7 @@ pub(crate) struct LoginFile {
 }
 
 impl LoginFile {
-    /// Creates the login to a cluster that has answered with `trust`.
+    /// Creates a login from the cluster's `trust` response.
     pub(crate) fn new(servers: Vec<String>, trust: TrustResponse, token: String) -> Self {
         Self { schema: 1, servers, bundle: trust.bundle, revoked: trust.revoked, known: trust.servers, token }
     }

@@ -11,8 +11,8 @@ pub fn raise_file_limit() {
     }
 }
 
-/// Keeps the files that this process was started with from the programs that it starts, apart from the standard streams. The
-/// starter may have forgotten to close some, and would wait for them, or keep a port or a lock, as long as such a program runs.
+/// Prevents inherited file descriptors, except the standard streams, from leaking into child processes. Otherwise a long-running child
+/// could hold a pipe, port or lock that our parent forgot to close.
 pub(crate) fn keep_open_files() {
     close_fds::set_fds_cloexec(3, &[]);
 }

@@ -1,8 +1,8 @@
-//! Colours, and text that cannot control a terminal.
+//! Colours, and protection against terminal escape injection.
 //!
-//! Names, messages and files come from nodes, services, servers and strangers. An escape sequence in one of them could rewrite
-//! the screen, or type commands. For this reason the colour codes of this program carry a mark that nobody can guess. On
-//! output, `safe_for_terminal` replaces every other control character with a symbol for it.
+//! Names, messages and files come from untrusted sources. An escape sequence in one of them could rewrite the screen or inject input. Our
+//! own colour codes therefore carry an unguessable marker. On output, `safe_for_terminal` replaces every other control character with a
+//! visible symbol.
 
 use std::fmt::{self, Display};
 use std::hash::{BuildHasher as _, RandomState};
@@ -107,11 +107,11 @@ pub(crate) fn safe_for_terminal(text: &str) -> String {
 /// Returns a line of another program's output that is safe to show on a terminal. It keeps any colours.
 pub(crate) fn safe_program_line(line: &str) -> String {
     let shown = rewritten(line, |code| Some(code.to_owned()));
-    // The colours must not go on in the next line.
+    // Colours must not bleed into the next line.
     if shown.contains(ESCAPE) { shown + "\u{1b}[0m" } else { shown }
 }
 
-/// Returns text from others as one line, so that it cannot look like further lines of this program.
+/// Collapses untrusted text to one line, so that it cannot spoof further output.
 pub fn one_line(text: String) -> String {
     if text.contains('\n') { text.replace('\n', "␊") } else { text }
 }

@@ -41,7 +41,7 @@ pub(crate) struct PoolImage {
     pub(crate) origin: ImageOrigin,
 }
 
-/// The way in which an image came to this computer.
+/// The origin of a local image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ImageOrigin {
@@ -181,7 +181,7 @@ impl ImageOptions {
             .chain(["kernel", "initrd", "cmdline"])
             .all(|file| directory.join(file).exists())
         {
-            // The tools of a killed command may still be at work, so these directories have names of their own.
+            // Child processes of a killed command may still be running, so these directories have unique names.
             let [scratch, draft] = ["scratch", "image"].map(|name| work.join(format!("{name}-{}", std::process::id())));
             delete(&work);
             fs::create_dir_all(&scratch)?;

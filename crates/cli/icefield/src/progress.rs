@@ -8,15 +8,14 @@ use crate::render::time;
 /// The progress of a cluster towards a spec.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Progress {
-    /// The cluster is as declared, except for replicas that fit nowhere.
+    /// The cluster has converged, except for unschedulable replicas.
     Done {
         /// The number of those replicas; 0 unless they are allowed.
         unplaceable: usize,
     },
     /// The cluster is still changing. A line for each service, base or job says what it waits for, or why it has failed.
     Waiting(Vec<String>),
-    /// The rest goes on only after a person confirms or resumes it. A line for each service, base or job says what it waits
-    /// for.
+    /// The remaining rollouts must be promoted or resumed manually. Holds a line for each service, base or job.
     NeedsApproval(Vec<String>),
     /// A rollout or a job has failed. A line for each says why.
     Failed(Vec<String>),
@@ -69,14 +68,14 @@ pub(crate) fn progress(status: &Status, revision: &Revision, allow_unplaced: boo
     Tally { waiting, asking, following, failed }.progress(unplaceable)
 }
 
-/// The services, bases and jobs that are not as declared.
+/// The services, bases and jobs that have not converged.
 #[derive(Debug, Default)]
 pub struct Tally {
     /// A line for each that is still changing.
     pub waiting: Vec<String>,
-    /// The number of those that wait for a person.
+    /// The number that need manual approval.
     pub asking: usize,
-    /// The number of those that wait for another one.
+    /// The number that are waiting for a dependency.
     pub following: usize,
     /// A line for each that has failed.
     pub failed: Vec<String>,
@@ -104,7 +103,7 @@ fn fits_nowhere(service: &ServiceStatus) -> usize {
     service.replicas.iter().filter(|replica| replica.node.is_none() && replica.message.is_some()).count()
 }
 
-/// Returns true if a rollout waits for a person to confirm or resume it.
+/// Returns true if a rollout must be promoted or resumed manually.
 fn needs_approval(rollout: &RolloutStatus) -> bool {
     rollout.paused || (rollout.phase == Some(RolloutPhase::Held) && rollout.message.contains("rollout promote"))
 }

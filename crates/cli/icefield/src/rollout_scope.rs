@@ -7,9 +7,9 @@ use crate::progress::{Progress, progress};
 /// The part of a cluster that a command waits for after it has applied a spec.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct RolloutScope<'a> {
-    /// The declaration; `None` for the fleet's.
+    /// The stack; `None` for the fleet's.
     pub(crate) part: Option<&'a StackName>,
-    /// The services and jobs; all of the declaration if there are none.
+    /// The services and jobs; empty for the whole stack.
     pub(crate) only: &'a [ServiceName],
     /// True if replicas that fit nowhere are not waited for.
     pub(crate) allow_unplaced: bool,
@@ -29,8 +29,8 @@ impl RolloutScope<'_> {
         }
     }
 
-    /// Restricts `status`, and returns the progress towards the spec with `revision`. Specs that have changed only other
-    /// declarations do not supersede it: `revision` becomes theirs.
+    /// Restricts `status`, and returns the progress towards `revision`. An apply that only changed other stacks does not supersede it, but
+    /// advances `revision`.
     pub(crate) async fn progress(&self, client: &Client, status: &mut Status, revision: &mut Revision) -> Progress {
         let is_shared = self.part.is_some() || !status.declared_by.is_empty();
         self.restrict(status);

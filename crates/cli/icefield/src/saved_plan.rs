@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::command_error::CommandError;
 
-/// A plan in a file: people can review it, pass it on, and apply it as long as it would still do the same.
+/// A plan saved to a file, which can be reviewed and then applied unless it has become stale.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct SavedPlan {
@@ -15,10 +15,10 @@ pub(crate) struct SavedPlan {
     icefield_plan: u32,
     /// The spec that was planned.
     spec: Spec,
-    /// The declaration, if it is not the fleet's.
+    /// The stack, if it is not the fleet's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     stack: Option<Stack>,
-    /// True if it takes over what other declarations have.
+    /// True if it adopts services and jobs from other stacks.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     take_over: bool,
     /// The changes that the spec would make, and the state of the cluster that they were computed from.

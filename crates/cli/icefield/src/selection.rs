@@ -11,13 +11,13 @@ use crate::command_error::CommandError;
 use crate::source::Source;
 use crate::{connect, output, packages};
 
-/// A spec that declares some services as a file does, and everything else as it is in force.
+/// The applied spec, with the services selected by `--only` taken from a file.
 #[derive(Debug)]
 pub(crate) struct Selection {
     pub(crate) spec: Spec,
-    /// The revision of the spec that was in force.
+    /// The revision of the applied spec that it is based on.
     base: Revision,
-    /// The names of everything else that the file declares in another way than the cluster has it.
+    /// The names of unselected items that differ between the file and the cluster.
     untouched: Vec<String>,
 }
 
@@ -34,7 +34,7 @@ impl Selection {
     ) -> Result<Self, CommandError> {
         let source = Source::find(source)?;
         let mut file = source.load()?.spec;
-        // Only packed files can be compared with those in force.
+        // Files must be packed before they can be compared with the applied spec.
         packages::pack(&mut file, source.directory())?;
         let client = connect::require(cluster)?;
         let runtime = connect::runtime()?;
@@ -56,12 +56,12 @@ impl Selection {
         let applied = applied.into_part(None);
         let untouched = untouched(&applied, &file, names);
         let mut spec = merged(applied, file, names);
-        // What is in force has been built already.
+        // The applied spec is already built.
         build_services(&mut spec, source.directory(), &build.on(builders, cluster)?)?;
         Ok(Self { spec, base, untouched })
     }
 
-    /// Says what stays as it is although the file declares it in another way.
+    /// Prints the changes that `--only` skips.
     pub(crate) fn explain(&self) {
         if !self.untouched.is_empty() {
             output::print_to_stderr(&format!(

@@ -24,9 +24,9 @@ const MAX_JSON: u64 = 256 << 20;
 pub(crate) struct Source {
     path: PathBuf,
     variables: BTreeMap<String, String>,
-    /// The surroundings of the file, if it is a team's.
+    /// The evaluation context, if the file is a team's stack.
     team: Option<TeamContext>,
-    /// The text of a file that is only proposed.
+    /// The contents of a generated file, which is not on disk.
     text: Option<String>,
 }
 
@@ -183,7 +183,7 @@ impl Source {
             .map_err(|_| CommandError::new(format!("{} is not valid UTF-8", self.path.display())))?;
         let problems = match serde_json::from_str::<Spec>(&text) {
             Err(error) => Problem::new("", error.to_string()).into(),
-            // The servers check it together with the other declarations.
+            // The servers validate it together with the other stacks.
             Ok(spec) if self.team.is_some() => {
                 return Ok(Ok(Evaluated { spec, infrastructure: Infrastructure::default(), files }));
             }

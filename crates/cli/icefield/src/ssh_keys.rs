@@ -24,7 +24,7 @@ pub(crate) fn read_ssh_keys(files: &[PathBuf]) -> Result<BTreeSet<SshKey>, Comma
 
 /// Reads a file with keys or certificates.
 pub(crate) fn read_text(file: &Path) -> Result<String, CommandError> {
-    /// More than any of them has, in bytes.
+    /// A generous size limit, in bytes.
     const MAX_SIZE: u64 = 1 << 20;
     let text = std::fs::File::open(file).and_then(|file| std::io::read_to_string(std::io::Read::take(file, MAX_SIZE)));
     text.map_err(|error| CommandError::caused_by(format!("cannot read {}", file.display()), &error))

@@ -7,10 +7,10 @@ use icefield_client::Client;
 
 use crate::command_error::CommandError;
 
-/// The time for which no server may answer. An election or the restart of a server takes less.
+/// The maximum outage to tolerate. An election or a server restart takes less.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The pause after a request that nobody has answered.
+/// The retry delay while no server is reachable.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Reads the status of a cluster again whenever it changes, for a command that follows a change.
@@ -18,7 +18,7 @@ pub struct StatusFollower<'a> {
     client: &'a Client,
     /// The index of the last status.
     seen: Option<u64>,
-    /// The time since when no server has answered.
+    /// The start of the current outage.
     unreachable_since: Option<Instant>,
 }
 
@@ -28,8 +28,7 @@ impl<'a> StatusFollower<'a> {
         Self { client, seen: None, unreachable_since: None }
     }
 
-    /// Waits for another status, for `limit` at most, and returns the present one. Returns `None` if the servers do not answer at
-    /// the moment.
+    /// Waits up to `limit` for a change, and returns the current status; `None` if no server is reachable.
     ///
     /// # Errors
     /// The request was refused, or no server has answered for half a minute.

@@ -1,4 +1,4 @@
-//! Evaluates the files that somebody has dropped on a server's dashboard.
+//! Evaluates files uploaded through the dashboard.
 
 use std::fs;
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! The request that `apply` and `plan` make of their options.
+//! Builds the request for `apply` and `plan` from their options.
 
 use clap::Args;
 use icefield_api::operations::GetReleases;
@@ -18,7 +18,7 @@ use crate::selection::Selection;
 use crate::source::{Evaluated, Source, variables};
 use crate::{connect, output};
 
-/// The options that say what is to be in force.
+/// The options that select the desired spec.
 #[derive(Debug, Args)]
 pub(crate) struct DesiredSpecArgs {
     #[command(flatten)]
@@ -107,23 +107,23 @@ impl DesiredSpecArgs {
     }
 }
 
-/// The stack that a user wants in force.
+/// The spec that the user wants to apply.
 pub(crate) struct DesiredSpec {
     pub(crate) request: ApplyRequest,
     /// The part of the file that `--only` names.
     pub(crate) selection: Option<Selection>,
-    /// The stacks beside the spec, if the whole file of the fleet is wanted.
+    /// The infrastructure definitions, if the whole fleet file is applied.
     pub(crate) infrastructure: Infrastructure,
 }
 
-/// Fetches the applied spec, which a team's stack needs around it.
+/// Fetches the applied spec, against which a team's stack is evaluated.
 pub async fn applied_spec(client: &Client) -> Result<Spec, CommandError> {
     client.spec().await?.ok_or_else(|| {
         CommandError::new("no machines are declared yet; an operator must first apply a file with node() or pool()")
     })
 }
 
-/// Returns the surroundings of the file of the stack `name`.
+/// Returns the evaluation context for the stack `name`.
 pub(crate) fn team_context(name: &StackName, applied_spec: Spec) -> Result<TeamContext, CommandError> {
     let namespace =
         name.namespace().map_err(|error| CommandError::caused_by(format!("cannot derive a namespace for stack {name}"), &error))?;

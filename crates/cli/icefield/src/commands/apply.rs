@@ -92,11 +92,10 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
             selection.check_basis(&report)?;
             selection.explain();
         }
-        // A file that now declares the number that a service was scaled to ends the scaling. That must be applied, though no
-        // replica changes.
+        // A file that now declares the manually scaled count clears the override. That must be applied, even though no replica changes.
         let resets_scale = report.scaled.iter().any(PlannedScale::ends);
         if report.changes.is_empty() && report.unplaced.is_empty() && !resets_scale {
-            // After a restore from a backup, the servers lack the files of programs.
+            // Backups do not include packages, so a restored cluster needs them uploaded again.
             send_packages(&client, &request.spec, &arguments.build).await?;
             return unchanged(&client, scope, arguments).await;
         }
@@ -112,7 +111,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
         }
         request.allow_unplaced = arguments.allow_unplaced;
         request.expect = report.basis;
-        // With --yes nobody has seen this plan, so only another spec refuses the apply, and not a change of the plan.
+        // With --yes nobody has reviewed this plan, so only a concurrent apply invalidates it, not a change of placements.
         if let Some(expect) = request.expect.as_mut()
             && arguments.yes
             && !is_saved
@@ -131,7 +130,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ApplyArgs) -> Result<u8, Co
     })
 }
 
-/// Sends the files of programs and the Nix closures to the cluster, which a spec must find there.
+/// Uploads the packages and Nix closures that a spec refers to.
 pub(crate) async fn send_packages(client: &Client, spec: &Spec, build: &BuildOptions) -> Result<(), CommandError> {
     let report = |line: &str| output::print_to_stderr(&format!("{line}\n"));
     packages::send(client, spec, report).await?;
@@ -144,7 +143,7 @@ pub(crate) async fn send_packages(client: &Client, spec: &Spec, build: &BuildOpt
     packages::publish(client, (&nix, &packages::open()?), spec, &report).await
 }
 
-/// Follows until the cluster is as declared or the user presses Ctrl-C.
+/// Waits until the rollout completes or the user presses Ctrl-C.
 async fn wait_unless_detached(
     client: &Client,
     revision: &Revision,
@@ -162,8 +161,8 @@ async fn wait_unless_detached(
     }
 }
 
-/// Handles a file that is in force already: ends with the same exit code as the apply that put it in force, because a rollout
-/// that has failed, was rolled back or was undone is still not as declared.
+/// Handles a file that is already applied. Returns the same exit code as the original apply, because after a failure or rollback the
+/// cluster still does not match the file.
 async fn unchanged(client: &Client, scope: RolloutScope<'_>, arguments: &ApplyArgs) -> Result<u8, CommandError> {
     let mut status = client.status(None, connect::NO_WAIT).await?;
     let Some(revision) = status.revision else { return Ok(0) };
@@ -194,7 +193,7 @@ pub(crate) async fn existing_failure(
     })
 }
 
-/// Returns an error that says what has failed, and how to try it again.
+/// Returns an error that lists the failures and how to retry.
 fn failed(message: &str, reasons: Vec<String>, on: Option<Platform>) -> CommandError {
     let first = reasons.first().and_then(|reason| reason.split_once(':')).map_or("", |(first, _)| first);
     let hint = match first.split_once(' ') {
@@ -217,12 +216,12 @@ fn failed(message: &str, reasons: Vec<String>, on: Option<Platform>) -> CommandE
 
 /// The exit code if a rollout has failed.
 pub(crate) const FAILED: u8 = 3;
-/// The exit code if not everything is as declared yet, and the cluster goes on.
+/// The exit code if the rollout is still in progress.
 pub const UNFINISHED: u8 = 4;
-/// The exit code after Ctrl-C: shells use the same for a program that SIGINT ended.
+/// The exit code after Ctrl-C, following the shell convention for SIGINT.
 pub(crate) const INTERRUPTED: u8 = 130;
 
-/// Asks a person whether to go on; an error if standard input is not a terminal.
+/// Prompts for confirmation; fails if stdin is not a terminal.
 pub(crate) fn confirmed(question: &str) -> Result<bool, CommandError> {
     if !std::io::stdin().is_terminal() {
         return Err(CommandError::new("cannot prompt for confirmation without a terminal").hint("use --yes to skip the prompt"));
@@ -234,7 +233,7 @@ pub(crate) fn confirmed(question: &str) -> Result<bool, CommandError> {
     Ok(matches!(answer.trim(), "y" | "Y" | "yes"))
 }
 
-/// Follows the cluster until it is as `revision` declares, or cannot get there, or `limit` is over. Returns the exit code.
+/// Waits until the cluster converges on `revision`, the rollout fails, or `limit` expires. Returns the exit code.
 pub(crate) async fn follow(
     client: &Client,
     revision: &Revision,
@@ -254,10 +253,10 @@ pub(crate) async fn follow(
     follow_progress(None, ROLLOUT_COMPLETE, limit, live, next).await
 }
 
-/// The goal of an apply, in words.
+/// The success message of an apply.
 pub(crate) const ROLLOUT_COMPLETE: &str = "rollout complete";
 
-/// The progress of a cluster, with the table that is shown if that is its end.
+/// A rollout's progress, with the table to show if it is final.
 pub struct ProgressView {
     /// The progress.
     pub progress: Progress,
@@ -265,8 +264,8 @@ pub struct ProgressView {
     pub table: String,
 }
 
-/// Shows what `next` returns until that is an end, or `limit` is over. `next` may wait for the time that it is given.
-/// `goal` is the sentence for a good end.
+/// Displays the results of `next` until one is final or `limit` expires. `next` may block for the duration that it is given. `goal` is the
+/// success message.
 pub(crate) async fn follow_progress(
     on: Option<Platform>,
     goal: &str,

@@ -46,7 +46,7 @@ struct BuildJson<'a> {
     schema: u32,
     /// The number of results that were evaluated and built now.
     evaluated: usize,
-    /// The number of results that had been built before from the same input.
+    /// The number of cached results.
     known: usize,
     built: &'a [Built],
     spec: &'a Spec,

@@ -21,7 +21,7 @@ pub(crate) struct CheckArgs {
 pub(crate) fn run(arguments: &CheckArgs) -> Result<u8, CommandError> {
     let source = Source::find(&arguments.source)?;
     let Evaluated { spec, infrastructure, .. } = source.load()?;
-    // Only a warning: priorities that are in force already are allowed, and only a cluster knows those.
+    // Only a warning: priorities that are already applied are allowed, and only a cluster knows those.
     for problem in spec.excessive_priorities(None).iter() {
         let head = style("warning:").for_stderr().yellow().bold();
         output::print_to_stderr(&format!("{head} {}: {problem}\n", source.path().display()));

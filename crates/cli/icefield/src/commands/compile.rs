@@ -55,7 +55,7 @@ pub(crate) struct CompileArgs {
     build: BuildOptions,
 }
 
-/// Returns the files that a spec gives for another program.
+/// Generates a monitoring tool's config files from a spec.
 type Monitoring = fn(&Spec) -> Vec<NamedText>;
 
 /// The formats for monitoring, each with its name and its summary.
@@ -65,7 +65,7 @@ const MONITORING: [(&str, &str, Monitoring); 3] = [
     ("grafana", "Grafana dashboards for the cluster, its services and its SLOs", grafana_dashboards),
 ];
 
-/// Returns the files that the declarations beside a spec give.
+/// Generates files from the infrastructure definitions.
 type MachineFiles = fn(&Spec, &Infrastructure) -> Vec<NamedText>;
 
 /// The formats for machines, each with its name, its summary, and the functions that it is for.
@@ -251,7 +251,7 @@ fn complete_flake(
     Ok(())
 }
 
-/// Says what the NixOS systems still need from the user.
+/// Warns about what the user must still add to the NixOS systems.
 fn warn_about_gaps(spec: &Spec) {
     let may_have_hardware = |name: &Name| {
         spec.bases.get(name).is_some_and(|base| {

@@ -20,7 +20,7 @@ pub(crate) struct DashboardArgs {
     port: u16,
 }
 
-/// Returns the address with which a browser is logged in at `url`. Browsers send nothing after the `#` anywhere.
+/// Returns a login URL. The token is in the fragment, which browsers never send.
 pub(crate) fn address(url: &str, token: &LocalToken) -> String {
     format!("{url}/#token={}", token.reveal())
 }

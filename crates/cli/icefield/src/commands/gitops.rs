@@ -123,9 +123,9 @@ impl GitopsArgs {
     }
 }
 
-/// Waits for the first round, and shows its outcome.
+/// Waits for the first sync, and shows its outcome.
 async fn first_sync(client: &Client, stack: Option<&StackName>) -> Result<u8, CommandError> {
-    /// The time within which a running endpoint begins a round.
+    /// The time within which a running endpoint claims a sync.
     const CLAIM_TIMEOUT: Duration = Duration::from_secs(10);
     let start = Instant::now();
     loop {

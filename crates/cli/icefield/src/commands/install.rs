@@ -18,7 +18,7 @@ use crate::paint::{style};
 use crate::token_argument::{token_or_file};
 use crate::{connect, output};
 
-/// The time for which the token of a machine is valid. It is used at once.
+/// The lifetime of a join token, which is used immediately.
 const TOKEN_TTL: Millis = Millis::new(600_000);
 
 /// Sets up a Linux or NixOS machine as a node, or also as a server
@@ -157,7 +157,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &InstallArgs) -> Result<u8, 
 }
 
 impl InstallArgs {
-    /// Returns the order for a step that starts something for the first time.
+    /// Returns the bootstrap or join parameters for a unit's first start.
     fn first_start(
         &self,
         step: &Step,
@@ -184,7 +184,7 @@ impl InstallArgs {
         Ok(Some(FirstStart::Join(token)))
     }
 
-    /// Decides what the machine is to run, and refuses what would harm it.
+    /// Decides what to install, and rejects unsafe changes.
     fn installation(&self, cluster: &ClusterArgs, survey: &HostFacts, place: &str) -> Result<Installation, CommandError> {
         if !survey.has_systemd {
             return Err(CommandError::new(format!("{place} does not run systemd")));
@@ -245,7 +245,7 @@ impl InstallArgs {
 
     /// Returns true if the machine is to run a server, and refuses options that do not fit that.
     fn runs_server(&self, has_server: bool) -> Result<bool, CommandError> {
-        // The program of a server that is there already would change, so its unit is kept up to date, too.
+        // An existing server shares the binary, so its unit is updated too.
         let server = self.new_cluster || self.as_server || has_server;
         if self.no_agent && !server {
             return Err(
@@ -294,7 +294,7 @@ impl InstallArgs {
         Ok(address)
     }
 
-    /// Returns false if the node that a machine is already does not belong to the cluster that it is to be installed for.
+    /// Returns false if the machine is already a node of a different cluster.
     fn is_of_cluster(&self, cluster: &ClusterArgs, survey: &HostFacts, name: &Name) -> Result<bool, CommandError> {
         if self.new_cluster {
             return Ok(survey.server.is_some());
@@ -328,7 +328,7 @@ impl InstallArgs {
             })?;
             connect::runtime()?.block_on(server_urls(&client))?
         };
-        // They become words of a unit.
+        // The URLs become arguments in a systemd unit.
         let is_word = |url: &String| {
             url.starts_with("https://") && url.bytes().all(|b| b.is_ascii_alphanumeric() || b":/.-_[]".contains(&b))
         };

@@ -109,7 +109,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &JobArgs) -> Result<u8, Comm
     }
 }
 
-/// Follows a run to its end.
+/// Waits for a run to finish.
 async fn follow(client: &Client, job: &ServiceName, run: u64, limit: Duration) -> Result<u8, CommandError> {
     const MAX_WAIT: Duration = Duration::from_secs(5);
     let start = std::time::Instant::now();
@@ -152,7 +152,7 @@ async fn ended(client: &Client, job: &ServiceName, run: u64) -> Result<u8, Comma
     Ok(u8::from(ended.outcome != Some(RunOutcome::Succeeded)))
 }
 
-/// Returns the response. The error for an unknown job suggests one that exists.
+/// Adds a spelling suggestion to a job-not-found error.
 async fn known<T>(client: &Client, answer: Result<T, ClientError>, job: &ServiceName) -> Result<T, CommandError> {
     match answer {
         Err(ClientError::Rejected(body)) if body.code == ErrorCode::NotFound => {

@@ -60,7 +60,7 @@ pub(crate) struct LogsArgs {
     stale: StaleArgs,
 }
 
-/// The most logs that are read at the same time, unless they are followed. Servers limit the number of each user.
+/// The maximum number of concurrent log reads without --follow. Servers limit the streams per user.
 const MAX_PARALLEL: usize = 64;
 
 /// The interval at which a followed service is checked for new replicas.
@@ -130,7 +130,7 @@ struct LogsReader<'a> {
     began: Timestamp,
     /// All logs that were opened.
     opened: Vec<OpenedLog>,
-    /// True if these are of several replicas, which are then named.
+    /// True if lines need a replica prefix.
     has_several: bool,
     order: LogOrder,
     /// The first error of a log that could not be read.
@@ -145,11 +145,11 @@ struct OpenedLog {
     last: Option<Timestamp>,
 }
 
-/// The end of a log, or the error with which it broke off; with the number of the log.
+/// A log's index, and the error that interrupted it, if any.
 type LogEnd = (usize, Option<Box<dyn Error + Send + Sync>>);
 
 impl LogsReader<'_> {
-    /// Shows what was written up to now.
+    /// Prints the existing log lines.
     async fn show(mut self, locations: Vec<LogLocation>) -> Result<u8, CommandError> {
         let tail = self.arguments.tail.map(|lines| lines as usize);
         // The last lines of one group are merged with the next group, so that memory stays bounded.
@@ -171,8 +171,7 @@ impl LogsReader<'_> {
         self.problem.map_or(Ok(0), Err)
     }
 
-    /// Shows what was written, and then what is written. Replicas that are started later are added, and logs that break off are
-    /// opened again.
+    /// Prints existing lines, then streams new ones. Picks up new replicas, and reopens interrupted streams.
     async fn follow(mut self, locations: Vec<LogLocation>) -> Result<u8, CommandError> {
         let logs = self.open(&locations).await;
         if logs.is_empty()
@@ -222,7 +221,7 @@ impl LogsReader<'_> {
         Ok(wanted.map(|replica| LogLocation { index: replica.index, node: replica.node.clone(), is_stopped: false }).collect())
     }
 
-    /// Returns the same, and the replicas that have left their node, if their output may be wanted.
+    /// Like `locations`, but includes replicas that have left their node if their logs may be relevant.
     async fn locations_with_stopped(&mut self) -> Result<Vec<LogLocation>, CommandError> {
         let locations = self.locations().await;
         if self.arguments.since.is_none() && locations.as_ref().is_ok_and(|locations| !locations.is_empty()) {
@@ -269,7 +268,7 @@ impl LogsReader<'_> {
         logs
     }
 
-    /// Opens the logs of replicas that have come to a node since the last time, and of those whose logs broke off.
+    /// Opens the logs of newly placed replicas, and reopens interrupted ones.
     async fn open_new(&mut self, locations: Vec<LogLocation>) -> Vec<Lines<LogEnd>> {
         let mut logs = Vec::new();
         for location in locations {

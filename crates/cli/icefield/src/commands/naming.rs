@@ -7,13 +7,13 @@ use icefield_spec::{InvalidName, ReplicaIndex, ServiceName};
 
 use crate::command_error::CommandError;
 
-/// Splits an argument into the name of a service or job and the index of a replica. A last part that is a number is an
-/// index: no service of a namespace is called like that.
+/// Splits an argument into a service or job name and a replica index. A numeric last component is always an index, since namespaced
+/// services cannot have such names.
 pub(crate) fn service_or_replica(text: &str) -> Result<(ServiceName, Option<ReplicaIndex>), CommandError> {
     split(text).map_err(|reason| CommandError::new("invalid service or replica name").cause(reason))
 }
 
-/// Does the same as [`service_or_replica`], with the error as a text.
+/// Like [`service_or_replica`], with a string error.
 pub(crate) fn split(text: &str) -> Result<(ServiceName, Option<ReplicaIndex>), String> {
     let last = text.rsplit_once('/').map_or("", |(_, last)| last);
     if !last.is_empty() && last.bytes().all(|byte| byte.is_ascii_digit()) {

@@ -90,7 +90,7 @@ struct RolloutTargetArgs {
 
 impl RolloutArgs {
     pub(crate) fn delegation(&self) -> Result<Delegation<'_>, CommandError> {
-        // Nothing else may take the next steps of a rollout on another platform, so a confirmation is followed too.
+        // On other platforms, this command may be all that drives the rollout, so it also waits after a promotion.
         const PROMOTE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(600);
         let (of, steering, timeout) = match &self.command {
             RolloutCommand::Status { of, json, on, .. } => return on_platform(on, of.as_deref(), *json),
@@ -197,7 +197,7 @@ fn retry_state(service: &ServiceStatus) -> WaitState {
     }
 }
 
-/// Returns the one revision that begins with `text` among those that are kept to go back to.
+/// Returns the unique retained revision with the prefix `text`.
 async fn find_kept_revision(client: &Client, service: &ServiceName, text: &str) -> Result<Revision, CommandError> {
     let history = match client.rollouts(service).await {
         Err(error) => return Err(with_hint(client, service, error).await),
@@ -284,7 +284,7 @@ fn base_history(cluster: &ClusterArgs, base: &Name, json: JsonArgs, stale: Stale
     Ok(0)
 }
 
-/// Converts an error. The one for an unknown service suggests one that exists.
+/// Converts an error, adding a spelling suggestion if the service was not found.
 pub(crate) async fn with_hint(client: &Client, service: &ServiceName, error: ClientError) -> CommandError {
     if let ClientError::Rejected(body) = &error
         && body.code == ErrorCode::NotFound

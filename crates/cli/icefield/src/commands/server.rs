@@ -138,7 +138,7 @@ pub(crate) fn run(arguments: ServerArgs) -> Result<u8, CommandError> {
     Ok(0)
 }
 
-/// The reason why a server has shut down in good order.
+/// The reason for a graceful shutdown.
 #[derive(PartialEq, Eq)]
 enum Shutdown {
     Signal,
@@ -191,7 +191,7 @@ async fn serve(config: ServerConfig) -> Result<Shutdown, CommandError> {
     Ok(shutdown)
 }
 
-/// Returns what a server gets from the rest of the program.
+/// Returns the hooks and settings that the CLI injects into a server.
 fn extras(
     security: &Security,
     alert_programs: PathBuf,
@@ -215,7 +215,7 @@ fn extras(
     }
 }
 
-/// The exit code of a server that was removed from its cluster: starting it again is of no use.
+/// The exit code of a server that was removed from its cluster and should not be restarted.
 const REMOVED: u8 = 5;
 
 /// Returns true if the server with the directory `data` has joined its cluster, or was restored from a backup.
@@ -253,7 +253,7 @@ fn peer(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// Returns the number of threads that answer requests and talk to the other servers. Long tasks have threads of their own.
+/// Returns the number of worker threads for requests and Raft traffic. Long tasks have dedicated threads.
 ///
 /// With fewer than four cores there is one: a second one would cost more in wake-ups than it gains.
 fn workers() -> usize {

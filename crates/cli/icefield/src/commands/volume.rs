@@ -182,7 +182,7 @@ async fn resume(client: &Client, yes: bool) -> Result<(), CommandError> {
     output::line("recovery finished: replicas with volumes are reconciled again")
 }
 
-/// Asks a person for confirmation; an error if the response is no.
+/// Prompts for confirmation; fails if the user declines.
 pub(super) fn agreed(question: &str) -> Result<(), CommandError> {
     if apply::confirmed(question)? { Ok(()) } else { Err(CommandError::new("nothing was changed")) }
 }

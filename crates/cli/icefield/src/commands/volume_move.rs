@@ -11,13 +11,13 @@ use crate::command_error::CommandError;
 use crate::render::{LiveText, amount};
 use crate::{connect, output};
 
-/// The pause between two looks at the progress.
+/// The poll interval for progress.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The time that the replica may take to become healthy on the other node before this command stops watching.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The bytes that a network of one gigabit passes on in a second, with its overhead.
+/// The effective throughput of a gigabit link, in bytes per second.
 const ASSUMED_RATE: u64 = 110 << 20;
 
 /// The arguments of `icefield volume move`.
@@ -118,7 +118,7 @@ async fn watch(client: &Client, owner: &VolumeOwner) -> Result<(), CommandError>
     }
 }
 
-/// Describes the progress `now`, which was `before` the time `passed`.
+/// Formats the progress, with the rate between the samples `before` and `now`, which are `passed` apart.
 fn progress(now: CopyProgress, passed: Duration, before: CopyProgress) -> String {
     let text = format!("{} of {} copied", amount(now.copied), amount(now.total));
     let rate = now.copied.get().saturating_sub(before.copied.get()) * 1_000 / passed.as_millis().max(1) as u64;

@@ -14,7 +14,7 @@ use crate::render::LiveText;
 use crate::status_follower::StatusFollower;
 use crate::{connect, output};
 
-/// The options for how long a command follows the change that it has started.
+/// The options that control waiting for a change to complete.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct WaitArgs {
     /// Return at once, without following
@@ -26,18 +26,18 @@ pub(crate) struct WaitArgs {
 }
 
 impl WaitArgs {
-    /// Returns the longest time to follow; `None` for not at all.
+    /// Returns the timeout; `None` for `--no-wait`.
     pub(crate) fn limit(self) -> Option<std::time::Duration> {
         (!self.no_wait).then(|| self.timeout.duration())
     }
 }
 
-/// The progress of a service that a command follows.
+/// The progress of a service that a command is waiting for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum WaitState {
     /// The change is under way; holds what it waits for.
     Waiting(String),
-    /// The change goes on only after a person confirms or resumes it; holds the rollout's message.
+    /// The rollout must be promoted or resumed manually; holds its message.
     NeedsApproval(String),
     /// The change is done; holds the sentence to show.
     Done(String),
@@ -53,8 +53,7 @@ impl WaitState {
     }
 }
 
-/// Follows a service until the change that a person asked for is done, with the exit codes of `apply`. `state_of` tells the
-/// progress from the service's status.
+/// Waits for a requested change to a service, with the exit codes of `apply`. `state_of` derives the progress from the service's status.
 pub(crate) async fn follow(
     client: &Client,
     service: &ServiceName,
@@ -117,7 +116,7 @@ async fn poll(
     }
 }
 
-/// Returns true if `name` is a job: people may take one for a service.
+/// Returns true if `name` is a job, which users may mistake for a service.
 pub(crate) async fn is_job(client: &Client, name: &ServiceName) -> bool {
     let status = client.status(None, connect::NO_WAIT).await;
     status.is_ok_and(|status| status.jobs.iter().any(|job| job.name == *name))

@@ -45,8 +45,8 @@ pub(super) async fn set_given(client: &Client, secrets: &DevSecrets) -> Result<(
 
 /// Applies `spec`, and waits for a leader if there is none yet.
 ///
-/// Replicas that fit nowhere do not stop the others: the status shows them with the reason. Elsewhere, a spec is refused if
-/// nobody has set one of its secrets. Here the secret gets a random value, and `made` receives the names of all such secrets.
+/// Unschedulable replicas do not block the others: the status shows them with the reason. A real cluster rejects a spec with unset secrets.
+/// Here they get random values, and `made` receives their names.
 pub(super) async fn apply(
     client: &Client,
     spec: Spec,

@@ -40,13 +40,13 @@ pub(super) struct DevCluster {
     notes: mpsc::UnboundedSender<String>,
 }
 
-/// The longest time for a server to end.
+/// The shutdown timeout of a server.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest time for an agent to stop its replicas. Then it is killed.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(12);
 
 impl DevCluster {
-    /// Creates a cluster of which nothing runs yet. `notes` receives a line when one of its processes ends unexpectedly.
+    /// Creates a cluster without starting it. `notes` receives a line when one of its processes exits unexpectedly.
     pub(super) fn new(
         layout: Layout,
         file: PathBuf,
@@ -168,8 +168,7 @@ impl DevCluster {
         Ok(())
     }
 
-    /// Ends the agents of nodes that are not `wanted`. Each stops its replicas first. Those that are left after that are
-    /// killed.
+    /// Stops the agents of nodes that are not `wanted`. Each stops its replicas first; any that remain are killed.
     pub(super) async fn stop_other_nodes(&mut self, wanted: &[Name]) {
         let gone: Vec<Name> = self.nodes.keys().filter(|name| !wanted.contains(name)).cloned().collect();
         let agents: Vec<_> = gone.iter().filter_map(|name| self.nodes.remove(name)).collect();
@@ -178,8 +177,7 @@ impl DevCluster {
         kill_replicas(&directories);
     }
 
-    /// Returns the first arguments of a process that ends with this one. The token is passed in a file, because other users can
-    /// read arguments.
+    /// Returns the common arguments of child processes. The token is passed in a file, because other users can read command lines.
     fn own(&self, role: &str) -> Vec<OsString> {
         let parent = std::process::id().to_string();
         vec![role.into(), "--die-with-parent".into(), parent.into(), "--plain".into(), self.layout.token().into()]
@@ -190,7 +188,7 @@ impl DevCluster {
         Client::local(&self.token, self.urls())
     }
 
-    /// Returns the address with which a browser is logged in to the dashboard.
+    /// Returns the dashboard's login URL.
     pub(super) fn dashboard(&self) -> String {
         crate::commands::dashboard::address(&self.urls().into_iter().next().unwrap_or_default(), &self.token)
     }
@@ -230,7 +228,7 @@ impl DevCluster {
         }
     }
 
-    /// Ends everything. The servers end first, so that they do not replace the replicas of agents that are ending.
+    /// Stops everything. Servers stop first, so that they do not reschedule the replicas of stopping agents.
     pub(super) async fn stop(self) {
         stop_all(self.servers.into_values().map(|(_, server)| server).chain(self.git.map(|(_, git)| git))).await;
         stop_all(self.nodes.into_values().map(|(_, agent)| agent)).await;

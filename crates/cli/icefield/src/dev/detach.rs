@@ -44,7 +44,7 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
     let log = layout.root().join("dev.log");
     let file = File::create(&log)
         .map_err(|error| CommandError::caused_by(format!("cannot write {}", log.display()), &error))?;
-    // A cluster that fails removes its directory, and with it the name of the log.
+    // Keep the log open: a failing cluster removes its directory.
     let mut written = File::open(&log)?;
     keep_open_files();
     let mut child = Command::new(crate::own_binary())
@@ -70,7 +70,7 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
     connect::runtime()?.block_on(async {
         let client = running.client();
         let mut live = LiveText::new(Term::stderr());
-        // There is nothing to follow before the servers are up and the spec is in force.
+        // There is no rollout to wait for until the servers are up and the spec is applied.
         let revision = loop {
             if let Some(revision) = applied_revision(&client, &spec).await {
                 break revision;
@@ -96,7 +96,7 @@ pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration)
             .token()
             .iter()
             .try_for_each(|token| output::line(&format!("  dashboard: {}", dashboard::address(api, token))))?;
-        // The API answers nobody without the token.
+        // The API requires the token.
         output::line(&format!("  API: curl -H \"Authorization: Bearer $(icefield dev token)\" {api}/v1/status"))?;
         if let Some(git) = running.git {
             while std::net::TcpStream::connect(("127.0.0.1", git.ssh)).is_err() {
@@ -144,7 +144,7 @@ async fn applied_revision(client: &Client, spec: &Spec) -> Option<Revision> {
     (found == *spec).then_some(revision)
 }
 
-/// Returns an error if the background process has ended, and shows the end of its log.
+/// Fails with the tail of the log if the background process has exited.
 fn ensure_running(child: &mut Child, log: &mut File) -> Result<(), CommandError> {
     match child.try_wait()? {
         None => Ok(()),

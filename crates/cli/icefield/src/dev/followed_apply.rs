@@ -7,33 +7,33 @@ use crate::commands::apply::shortened;
 use crate::paint::{one_line, style};
 use crate::progress::{Progress, progress};
 
-/// The time after which an apply that has not ended yet is said to go on.
+/// The delay before an unfinished apply is reported as in progress.
 const PROGRESS_NOTICE_DELAY: Duration = Duration::from_secs(30);
 
-/// The latest apply of a dev cluster, until its end.
+/// Tracks a dev cluster's latest apply until it finishes.
 #[derive(Debug)]
 pub(super) struct TrackedApply {
-    /// The revision that the apply has put in force.
+    /// The applied revision.
     revision: Revision,
     start: Instant,
     /// True if a status with this revision was seen. A status from before that is older than the apply.
     is_applied: bool,
-    /// The progress that was told last.
+    /// The last progress printed.
     printed: Option<Progress>,
 }
 
 impl TrackedApply {
-    /// Follows the apply that has put `revision` in force and began at `start`.
+    /// Tracks the apply of `revision`, which began at `start`.
     pub(super) fn new(revision: Revision, start: Instant) -> Self {
         Self { revision, start, is_applied: false, printed: None }
     }
 
-    /// Returns true if it is time to say that the apply still goes on.
+    /// Returns true if a progress notice is due.
     pub(super) fn is_overdue(&self) -> bool {
         self.printed.is_none() && self.start.elapsed() >= PROGRESS_NOTICE_DELAY
     }
 
-    /// Returns what to tell about the apply: how it has ended, or that it still goes on. `None` if there is nothing new.
+    /// Returns the apply's outcome or a progress notice; `None` if nothing changed.
     pub(super) fn updates(&mut self, status: &Status) -> Option<String> {
         match status.revision {
             Some(revision) if revision == self.revision => self.is_applied = true,

@@ -47,7 +47,7 @@ impl DevGit {
         if keys.is_empty() {
             let own = variable("HOME").and_then(|home| fs::read_dir(PathBuf::from(home).join(".ssh")).ok());
             let own = own.into_iter().flatten().flatten().map(|entry| entry.path());
-            // The directory may also have the keys of other people, but not their private halves.
+            // The directory may also contain other users' public keys, but not their private keys.
             let is_own = |file: &PathBuf| {
                 file.extension().is_some_and(|ending| ending == "pub") && file.with_extension("").exists()
             };
@@ -77,7 +77,7 @@ impl DevGit {
         ports: RunningGit,
         build: &BuildOptions,
     ) -> Result<Vec<OsString>, CommandError> {
-        // With one host key for all dev clusters of a user, ssh does not take the next one for an attacker.
+        // All of a user's dev clusters share one host key, so that ssh does not warn about a changed key.
         let secret = private_directory(&home()?.join("push"))?.join("host-secret");
         if !secret.exists() {
             write_private(&secret, icefield_gitops::random_hex()?.as_bytes())?;

@@ -27,7 +27,7 @@ pub(crate) struct Layout {
     root: PathBuf,
 }
 
-/// Lets all users pass through a directory of root's, without listing it.
+/// Lets all users traverse, but not list, a root-owned directory.
 fn make_traversable(directory: &Path) -> io::Result<()> {
     let found = fs::metadata(directory)?;
     match found.uid() == 0 && found.mode() & 0o001 == 0 {
@@ -47,7 +47,7 @@ pub(crate) struct Running {
     pub(crate) file: PathBuf,
     /// The data directory.
     pub(crate) data: PathBuf,
-    /// True if the data directory is removed when the cluster ends.
+    /// True if the data directory is removed on shutdown.
     pub(crate) temporary: bool,
     /// The servers.
     pub(crate) servers: Vec<RunningServer>,
@@ -112,7 +112,7 @@ impl Layout {
         &self.root
     }
 
-    /// Returns the file with the ports and addresses that were given out, so that a restart gives out the same.
+    /// Returns the file that persists port and address allocations across restarts.
     pub(crate) fn slots(&self) -> PathBuf {
         self.root.join("slots.json")
     }
@@ -137,7 +137,7 @@ impl Layout {
         self.root.join("nodes").join(name)
     }
 
-    /// Returns the file that marks a node as without power. While it exists, the node's agent is not started.
+    /// Returns the marker file of a powered-off node. While it exists, the node's agent is not started.
     pub(crate) fn power_off_marker(&self, name: &str) -> PathBuf {
         self.root.join("unplugged").join(name)
     }
@@ -249,7 +249,7 @@ impl Layout {
     }
 }
 
-/// Writes `value` to a file that only this user can read. Readers see either the old content or the new, never a part of it.
+/// Atomically writes `value` to a file that only this user can read.
 pub(crate) fn write_json(path: &Path, value: &impl Serialize) -> Result<(), CommandError> {
     let fail =
         |error: &dyn std::error::Error| CommandError::caused_by(format!("cannot write {}", path.display()), error);

@@ -13,7 +13,7 @@ use crate::output;
 const TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Cuts a node's power: its agent and its replicas die at once, and are not started again.
+/// Simulates a power failure: kills a node's agent and replicas, and keeps them down.
 pub(crate) fn cut_power(name: &str, data: Option<&Path>) -> Result<u8, CommandError> {
     let layout = find(name, data)?;
     let marker = layout.power_off_marker(name);
@@ -35,7 +35,7 @@ pub(crate) fn cut_power(name: &str, data: Option<&Path>) -> Result<u8, CommandEr
     Ok(0)
 }
 
-/// Gives a node its power back.
+/// Powers a node back on.
 pub(crate) fn restore_power(name: &str, data: Option<&Path>) -> Result<u8, CommandError> {
     let layout = find(name, data)?;
     match fs::remove_file(layout.power_off_marker(name)) {
@@ -54,7 +54,7 @@ fn agent_of(layout: &Layout, name: &str) -> Option<u32> {
     layout.read_running()?.nodes.into_iter().find(|node| node.name == name)?.pid
 }
 
-/// Kills the process if it is the node's agent. Its id may have gone to another process since it was written down.
+/// Kills the process if it is still the node's agent. The PID may have been reused.
 fn kill_agent(layout: &Layout, name: &str, pid: u32) {
     let Some(process) = Pid::from_raw(pid.cast_signed()).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok())
     else {

@@ -9,7 +9,7 @@ use tokio::process::{Child, Command};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
 
-/// A process of a dev cluster. It is restarted whenever it ends, as an init system would do.
+/// A dev cluster process that is restarted whenever it exits.
 #[derive(Debug)]
 pub(super) struct Supervised {
     /// The current process id; `None` while it does not run.
@@ -27,11 +27,11 @@ pub(super) struct ProcessSpec {
     pub(super) arguments: Vec<OsString>,
     /// The file for its output.
     pub(super) log: PathBuf,
-    /// The file that marks its node as without power. While it exists, the process is not started.
+    /// The marker file of a powered-off node. While it exists, the process is not started.
     pub(super) power_off_marker: Option<PathBuf>,
     /// The signal that asks it to shut down.
     pub(super) end: Signal,
-    /// The longest time for it to shut down. Then it is killed.
+    /// The grace period before it is killed.
     pub(super) shutdown_timeout: Duration,
 }
 
@@ -39,13 +39,13 @@ const INITIAL_BACKOFF: Duration = Duration::from_millis(250);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
 /// A process that ran longer than this has started well, which resets the backoff.
 const BACKOFF_RESET: Duration = Duration::from_secs(5);
-/// The interval for checks if a node has its power back.
+/// The poll interval for the power-off marker.
 const POWER_POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The size in bytes from which a log is emptied when its process starts.
+/// The size in bytes at which a log is truncated when its process starts.
 const MAX_LOG: u64 = 16 << 20;
 
 impl Supervised {
-    /// Starts the process. `notes` receives a line whenever it ends by itself.
+    /// Starts the process. `notes` receives a line whenever it exits unexpectedly.
     pub(super) fn start(spec: ProcessSpec, notes: mpsc::UnboundedSender<String>) -> Self {
         let (stop, stopped) = watch::channel(false);
         let (pid_sender, pid) = watch::channel(None);
@@ -99,7 +99,7 @@ async fn supervise(
         if started.elapsed() > BACKOFF_RESET {
             pause = INITIAL_BACKOFF;
         }
-        // The receiver is gone when the cluster is being ended.
+        // The receiver is dropped during shutdown.
         let _ = notes.send(format!("{} {ended}; restarting it (log: {})", spec.title, spec.log.display()));
         tokio::select! {
             () = tokio::time::sleep(pause) => {}

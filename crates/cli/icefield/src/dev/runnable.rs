@@ -6,7 +6,7 @@ use crate::command_error::CommandError;
 use crate::environment::variable;
 use crate::guest_arguments::GuestArgs;
 
-/// Removes the services and jobs from `spec` that this machine lacks a program for. Returns a line about each.
+/// Removes the services and jobs whose runtime is not installed from `spec`. Returns a message for each.
 ///
 /// # Errors
 /// Nothing would be left, or the others need them.

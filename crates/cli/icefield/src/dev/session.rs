@@ -37,7 +37,7 @@ pub(crate) struct Options {
     pub(crate) source: Source,
     /// The data directory.
     pub(crate) data: PathBuf,
-    /// True if the data directory is removed when the cluster ends.
+    /// True if the data directory is removed on shutdown.
     pub(crate) temporary: bool,
     /// The number of nodes that get an agent; all if `None`.
     pub(crate) sample: Option<u32>,
@@ -56,7 +56,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The longest time that a request waits for a new status.
 const MAX_WAIT: Duration = Duration::from_secs(5);
 
-/// Runs the cluster until Ctrl-C or SIGTERM, then ends all of it.
+/// Runs the cluster until Ctrl-C or SIGTERM, then shuts it down.
 pub(crate) fn run(options: &Options) -> Result<u8, CommandError> {
     let mut evaluated = options.source.load()?;
     for line in skip_unrunnable(&mut evaluated.spec, &options.build.nix)? {
@@ -76,7 +76,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, CommandError> {
     let registry = Registry::open()?;
     sweep(&registry);
     registry.add(layout.root())?;
-    // One thread only: the processes started here end when the thread that started them ends.
+    // Single-threaded, because the parent-death signal fires when the spawning thread exits.
     let result = crate::connect::runtime()?.block_on(async {
         let (notes, noted) = mpsc::unbounded_channel();
         let nix = options.build.nix.clone();
@@ -89,7 +89,7 @@ pub(crate) fn run(options: &Options) -> Result<u8, CommandError> {
             () = end.received() => Ok(0),
         };
         let Session { cluster, mut live, .. } = session;
-        // Everything must end even if nobody reads the output any more.
+        // Shutdown must proceed even if stdout is closed.
         let _ = live.note("stopping the cluster …");
         cluster.stop().await;
         result
@@ -117,7 +117,7 @@ pub(super) fn reject_second_cluster(options: &Options) -> Result<(), CommandErro
     }
 }
 
-/// The signals that end a dev cluster: Ctrl-C, SIGTERM, and SIGHUP when the terminal is closed.
+/// The signals that stop a dev cluster: Ctrl-C, SIGTERM, and SIGHUP when the terminal is closed.
 struct ShutdownSignals {
     signals: [Signal; 3],
 }
@@ -158,7 +158,7 @@ struct Session<'a> {
 }
 
 impl Session<'_> {
-    /// Runs until something fails. To end it sooner, drop the future.
+    /// Runs until something fails. Drop the future to cancel it.
     async fn run(&mut self, evaluated: Evaluated, nodes: Vec<Name>) -> Result<u8, CommandError> {
         let start = Instant::now();
         self.live.note(&format!("starting servers and {} agents …", nodes.len()))?;
@@ -218,7 +218,7 @@ impl Session<'_> {
                 }
                 () = tokio::time::sleep(POLL_INTERVAL) => {}
             }
-            // An apply that is stuck changes the status no more.
+            // A stuck apply produces no status updates.
             if latest.is_overdue()
                 && let Some(status) = statuses.borrow().as_ref()
             {
@@ -247,7 +247,7 @@ impl Session<'_> {
         let build = self.options.build.clone();
         let (lines, mut build_lines) = mpsc::unbounded_channel();
         let stop = Arc::new(AtomicBool::new(false));
-        // If this future is dropped, the builds end.
+        // Dropping this future cancels the builds.
         let _stops = StopOnDrop(Arc::clone(&stop));
         let mut work = tokio::task::spawn_blocking(move || {
             let mut evaluated = match source.evaluate()? {
@@ -325,8 +325,7 @@ impl Session<'_> {
         Ok(None)
     }
 
-    /// Says how the latest apply has ended, or that it still goes on, if that was not said yet. Unless the status is shown all
-    /// the time, it is shown with that.
+    /// Reports the latest apply's outcome or progress once. Includes the status, unless that is displayed live.
     fn print_changes(&mut self, status: &Status, latest: &mut TrackedApply) -> Result<(), CommandError> {
         let Some(updates) = latest.updates(status) else { return Ok(()) };
         if !self.live.is_live() {
@@ -351,7 +350,7 @@ struct BuildLines {
 impl BuildListener for BuildLines {
     fn on_event(&self, target: &Target, event: Event<'_>) {
         if let Some(line) = end_line(target, &event) {
-            // If the receiver is gone, the builds are being ended.
+            // If the receiver is gone, the builds are being cancelled.
             let _ = self.lines.send(line);
         }
     }
@@ -365,7 +364,7 @@ impl BuildListener for BuildLines {
     }
 }
 
-/// Ends the running builds when it is dropped.
+/// Cancels the running builds on drop.
 struct StopOnDrop(Arc<AtomicBool>);
 
 impl Drop for StopOnDrop {

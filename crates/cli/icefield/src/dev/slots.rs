@@ -38,7 +38,7 @@ const FIRST_PORT: u16 = 10_000;
 const SLOTS: u16 = (32_000 - FIRST_PORT) / PORTS_PER_NODE;
 
 impl Slots {
-    /// Reads the ports and addresses that were given out before; there are none if the file does not exist.
+    /// Loads earlier allocations; there are none if the file does not exist.
     pub(crate) fn load(layout: &Layout) -> Result<Self, CommandError> {
         let path = layout.slots();
         match fs::read(&path) {
@@ -59,7 +59,7 @@ impl Slots {
         Self { network: [64 + byte(0) % 128, byte(2)], servers: BTreeMap::new(), nodes: BTreeMap::new(), dns: None }
     }
 
-    /// Saves the ports and addresses that were given out.
+    /// Saves the allocations.
     pub(crate) fn save(&self, layout: &Layout) -> Result<(), CommandError> {
         write_json(&layout.slots(), self)
     }

@@ -9,10 +9,10 @@ use crate::command_error::CommandError;
 use crate::output;
 use crate::private_files::existing_directory;
 
-/// The longest time for a cluster to end.
+/// The shutdown timeout of a cluster.
 const TIMEOUT: Timespec = Timespec { tv_sec: 30, tv_nsec: 0 };
 
-/// Ends the dev cluster with its data in `data`; without `data`, the only one that is running.
+/// Stops the dev cluster in `data`, or else the only running one.
 pub(crate) fn stop(data: Option<PathBuf>) -> Result<u8, CommandError> {
     let registry = Registry::open()?;
     let layout = match data {
@@ -46,7 +46,7 @@ pub(crate) fn stop(data: Option<PathBuf>) -> Result<u8, CommandError> {
     Ok(0)
 }
 
-/// Ends the process that has locked the data directory, and waits until it is gone.
+/// Terminates the process that holds the data directory's lock, and waits for it to exit.
 fn end(layout: &Layout) -> Result<(), CommandError> {
     let fail = |error: &dyn std::error::Error| CommandError::caused_by("cannot stop the dev cluster", error);
     let running = layout.read_running();

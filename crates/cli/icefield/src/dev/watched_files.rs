@@ -5,17 +5,17 @@ use std::time::{Duration, Instant, SystemTime};
 
 use icefield_spec::Revision;
 
-/// Files and directories that are checked for changes from time to time. A directory changes when it gets or loses an entry.
+/// Files and directories that are polled for changes. A directory changes when an entry is added or removed.
 #[derive(Debug)]
 pub(super) struct WatchedFiles {
     files: Vec<(PathBuf, Option<Stamp>)>,
-    /// The time of the next check. Many files take long to check, and the check must not take all of the time.
+    /// The time of the next poll. Polling many files is slow, so it is rate limited.
     next: Instant,
 }
 
 /// The share of the time that checks may take, as a divisor.
 const TIME_BUDGET_DIVISOR: u32 = 20;
-/// The time that a check may take in any case.
+/// The time budget that every poll gets.
 const MIN_TIME_BUDGET: Duration = Duration::from_millis(10);
 
 /// The state of a file: its modification time and its length, which are cheap to check, and a hash of its content.

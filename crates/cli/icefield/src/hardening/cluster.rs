@@ -15,9 +15,9 @@ fn days(duration: Millis) -> u64 {
 /// The cluster's responses that the checks use.
 #[derive(Debug, Clone)]
 pub(crate) struct ClusterFacts {
-    /// The tokens of people and programs.
+    /// The user tokens.
     pub(crate) tokens: Vec<UserTokenStatus>,
-    /// The tokens that machines join with.
+    /// The join tokens.
     pub(crate) join_tokens: Vec<JoinTokenStatus>,
     /// The CAs, and the state of a rotation.
     pub(crate) authorities: CaStatus,

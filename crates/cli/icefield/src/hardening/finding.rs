@@ -12,7 +12,7 @@ pub(crate) struct Finding {
     /// The problems that were found, a line each.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(crate) details: Vec<String>,
-    /// The way to solve the problems; empty if there are none.
+    /// The remediation; empty if there are no problems.
     #[serde(skip_serializing_if = "str::is_empty")]
     pub(crate) remedy: &'static str,
 }
@@ -21,11 +21,11 @@ pub(crate) struct Finding {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Outcome {
-    /// Everything is as it should be.
+    /// The check passed.
     Pass,
-    /// It is worth a look, but there may be a reason for it.
+    /// The setting deserves review, but may be intentional.
     Warn,
-    /// The desired state is not in place.
+    /// The check failed.
     Fail,
     /// It was not checked; the details say why.
     Skipped,

@@ -18,9 +18,9 @@ pub(crate) struct Daemon {
     pub(crate) arguments: Vec<String>,
     /// True if it has any of root's capabilities, apart from listening on ports below 1024.
     pub(crate) privileged: bool,
-    /// True if a crash may write its memory to a disk.
+    /// True if core dumps are enabled.
     pub(crate) dumps_core: bool,
-    /// True if no program that it starts can gain privileges by a set-user-id file.
+    /// True if `no_new_privs` is set, so that setuid executables cannot grant privileges.
     pub(crate) no_new_privileges: bool,
     /// True if `/etc` is mounted read-only for it, as with `ProtectSystem=full` or `strict`.
     pub(crate) system_is_read_only: bool,
@@ -31,7 +31,7 @@ pub(crate) struct Daemon {
 /// The bit of `CAP_NET_BIND_SERVICE`.
 const CAP_NET_BIND_SERVICE: u64 = 1 << 10;
 
-/// The kind of an Icefield program.
+/// The kind of an Icefield daemon.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Role {
     Server,
@@ -79,7 +79,7 @@ impl Daemon {
         Ok((found, hidden))
     }
 
-    /// Reads the facts about a process; `None` if it is not a program of Icefield.
+    /// Inspects a process; `None` if it is not an Icefield daemon.
     fn of(process: &Process) -> ProcResult<Option<Self>> {
         let mut words = process.cmdline()?.into_iter();
         let is_icefield = words.next().is_some_and(|name| name.rsplit('/').next() == Some("icefield"));
@@ -153,7 +153,7 @@ fn listens(process: &Process) -> ProcResult<BTreeSet<SocketAddr>> {
 
 #[cfg(test)]
 impl Daemon {
-    /// Returns a program without any problems.
+    /// Returns a daemon that passes all checks.
     pub(crate) fn sample(role: Role, arguments: &[&str]) -> Self {
         Self {
             pid: 41,

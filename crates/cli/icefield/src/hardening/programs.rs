@@ -1,4 +1,4 @@
-//! Section 2: how the programs of this machine run, and where they listen.
+//! Section 2: the confinement and listen addresses of this machine's daemons.
 
 use std::net::SocketAddr;
 

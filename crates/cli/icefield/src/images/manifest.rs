@@ -1,4 +1,4 @@
-//! The documents of the OCI image specification, which Docker's formats share, and the way from them to the layers.
+//! Resolves OCI and Docker image indexes and manifests to their layers.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,7 +15,7 @@ pub(super) const MAX_DOCUMENT_SIZE: u64 = 4 << 20;
 /// The deepest nesting of indexes.
 const MAX_INDEX_DEPTH: u32 = 3;
 
-/// A registry or a directory that has the parts of an image. Nothing that it gives is trusted.
+/// An untrusted source of image blobs: a registry or a directory.
 pub(super) trait Blobs {
     /// Returns the manifest or the index with this digest.
     fn manifest(&mut self, digest: &str) -> io::Result<Vec<u8>>;
@@ -23,7 +23,7 @@ pub(super) trait Blobs {
     fn copy(&mut self, blob: &Descriptor, to: &Path) -> io::Result<()>;
 }
 
-/// A reference to a part of an image.
+/// An OCI content descriptor.
 #[derive(Debug, Deserialize)]
 pub(super) struct Descriptor {
     pub(super) digest: String,
@@ -52,7 +52,7 @@ impl ImagePlatform {
     }
 }
 
-/// Returns the name that images have for the CPU of a system type such as `x86_64-linux`.
+/// Returns the OCI architecture of a Nix system such as `x86_64-linux`.
 pub(super) fn architecture(system: &str) -> &str {
     match system.trim_end_matches("-linux") {
         "x86_64" => "amd64",
@@ -141,7 +141,7 @@ fn check(descriptor: &Descriptor, largest: u64) -> io::Result<()> {
     }
 }
 
-/// Checks that something with the hash `found` is what `digest` stands for.
+/// Checks that the hash `found` matches `digest`.
 pub(super) fn verify(digest: &str, found: Hash) -> io::Result<()> {
     match digest_of(found) {
         found if found == digest => Ok(()),

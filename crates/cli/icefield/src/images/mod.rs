@@ -27,11 +27,11 @@ use crate::command_error::CommandError;
 pub(crate) struct ImageSources<'a> {
     /// The directory of the source file.
     pub(crate) directory: &'a Path,
-    /// The URL of a registry that is asked instead of all others.
+    /// The URL of a mirror for all registries.
     pub(crate) mirror: Option<&'a str>,
-    /// The cluster that has the secrets with logins, if there is one yet.
+    /// The cluster to fetch registry credentials from, if any.
     pub(crate) cluster: Option<&'a ClusterArgs>,
-    /// The logins that were fetched from the cluster beforehand.
+    /// Prefetched registry credentials.
     pub(crate) logins: &'a [(RegistryLoginRequest, RegistryLogin)],
     /// The longest time for one build.
     pub(crate) timeout: Duration,

@@ -90,7 +90,7 @@ fn export(store: &ImageStore<'_>, id: &str, sources: &ImageSources<'_>) -> io::R
 fn run(command: &mut Command, sources: &ImageSources<'_>) -> io::Result<String> {
     let (output, input) = io::pipe()?;
     let spawned = command.stdin(Stdio::null()).stdout(input.try_clone()?).stderr(input).spawn();
-    // The pipe ends only when the command has given up its ends, too.
+    // The pipe only reaches EOF once `command` has dropped its write ends too.
     command.stdout(Stdio::null()).stderr(Stdio::null());
     let mut child = spawned
         .map_err(|error| io::Error::other(format!("cannot start podman (Debian: apt install podman): {error}")))?;

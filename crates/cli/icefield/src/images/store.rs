@@ -56,7 +56,7 @@ impl<'a> ImageStore<'a> {
         Ok(Self { packages, records, systems })
     }
 
-    /// Returns a directory for files on their way, on the disk that they end on.
+    /// Returns a temporary directory on the store's file system.
     pub(super) fn scratch(&self) -> io::Result<TempDir> {
         tempfile::tempdir_in(&self.records)
     }
@@ -75,7 +75,7 @@ impl<'a> ImageStore<'a> {
             return Ok(image);
         }
         let image = get()?;
-        // The record only saves work.
+        // The record is only a cache.
         let _ = fs::write(record, serde_json::to_vec(&image)?);
         Ok(image)
     }

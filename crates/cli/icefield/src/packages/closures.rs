@@ -1,4 +1,4 @@
-//! Nix closures on their way into the cluster's cache.
+//! Uploads Nix closures to the cluster's cache.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -6,8 +6,8 @@ use icefield_cache::{Packages, StorePath};
 
 use crate::command_error::CommandError;
 
-/// The names that are left out of each package: the history of the files, what Python and macOS add to directories, and the declarations
-/// themselves, so that a change of a declaration alone does not make a new revision.
+/// The names excluded from every package: VCS metadata, Python and macOS clutter, and the config files, so that editing the config alone
+/// does not create a new revision.
 const DEFAULT_EXCLUDES: [&str; 7] = [".git", ".hg", ".jj", ".svn", "__pycache__", ".DS_Store", "*.star"];
 
 /// Packs the directory `path` below `base`, without what `exclude` names. `watched` receives everything that was packed.
@@ -24,7 +24,7 @@ pub(super) fn pack(
         CommandError::caused_by(format!("cannot pack the files in {}", directory.display()), error)
     };
     let selection = FileSelection::new(exclude)?;
-    // Links further down are packed as links.
+    // Nested symlinks are packed as symlinks.
     let top = within(base, path)?;
     let mut is_wanted = |entry: &Path| {
         let wanted = entry.strip_prefix(&top).is_ok_and(|below| selection.has(below));
@@ -56,7 +56,8 @@ pub(super) fn pack_file(
     packed.map_err(|error| CommandError::caused_by(format!("cannot pack {}", file.display()), &error))
 }
 
-/// Returns the real path of `path` below `base`. The project may be a stranger's, whose link would ship this user's own files.
+/// Canonicalizes `path` and checks that it stays under `base`. A symlink in an untrusted project could otherwise exfiltrate this user's
+/// files.
 pub(crate) fn within(base: &Path, path: &str) -> Result<PathBuf, CommandError> {
     let real = |path: PathBuf| {
         std::fs::canonicalize(&path)
@@ -73,9 +74,9 @@ pub(crate) fn within(base: &Path, path: &str) -> Result<PathBuf, CommandError> {
 
 /// The files of a directory that are packed.
 struct FileSelection {
-    /// The names that are left out at any depth.
+    /// The names excluded at any depth.
     names: Vec<Pattern>,
-    /// The paths that are left out.
+    /// The excluded paths.
     paths: Vec<Pattern>,
 }
 

@@ -13,7 +13,7 @@ use crate::command_error::CommandError;
 use crate::connect;
 use crate::home::home;
 
-/// The longest pause of a server while it sends a file, and the longest time for the whole file.
+/// The idle timeout of a download.
 const READ_TIMEOUT: Duration = Duration::from_secs(30);
 const DOWNLOAD_TIMEOUT: Duration = Duration::from_secs(1800);
 
@@ -99,7 +99,7 @@ async fn download(url: &str, to: &Path) -> Result<(), CommandError> {
     timeout(DOWNLOAD_TIMEOUT, load).await.unwrap_or_else(|_| Err(late()))
 }
 
-/// Returns the name for a single program: the last part of its address.
+/// Returns the name for a single executable: the last segment of its URL.
 fn program_name(url: &str) -> String {
     let path = url.split(['?', '#']).next().unwrap_or_default();
     let path = path.split_once("://").map_or(path, |(_, rest)| rest);
@@ -107,8 +107,8 @@ fn program_name(url: &str) -> String {
     if matches!(name, "" | "." | "..") { "program".to_owned() } else { name.to_owned() }
 }
 
-/// Returns the directory that contains all files, if there is one. Most archives are made so that they fill no directory with their files.
-/// Only `bin` stays, because programs are looked for there.
+/// Returns the archive's single top-level directory, if any, so that it can be stripped. `bin` is kept, because executables are looked up
+/// there.
 fn only_directory(files: &Path) -> io::Result<Option<std::path::PathBuf>> {
     let entries: Vec<_> = fs::read_dir(files)?.collect::<Result<_, _>>()?;
     match &entries[..] {

@@ -1,4 +1,4 @@
-//! The files that programs come with: packed from directories and downloads, and sent to the cluster.
+//! Packages: the files of services and jobs, packed from directories and downloads, and uploaded to the cluster.
 
 mod closures;
 mod directory;
@@ -85,7 +85,7 @@ fn path_in_cluster(path: &icefield_cache::StorePath) -> Result<StorePath, Comman
     path.map_err(|error| CommandError::caused_by("cannot compute the package's store path", &error))
 }
 
-/// Deletes the packages that have not been used lately. What stays is deleted another time.
+/// Deletes packages that were not used recently. Failures are retried on a later run.
 pub(crate) fn delete_old() {
     if home().is_ok_and(|home| home.join("packages").exists())
         && let Ok(packages) = open()

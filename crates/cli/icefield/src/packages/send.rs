@@ -13,9 +13,9 @@ use icefield_spec::{Spec, StorePath};
 use super::open;
 use crate::command_error::CommandError;
 
-/// The longest time for a majority of the servers to get a package after it was sent.
+/// The timeout for replicating an uploaded package to a quorum of servers.
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(300);
-/// The pause before the cluster is asked again.
+/// The poll interval for replication.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The reason why a package could not be sent.
@@ -23,7 +23,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub enum SendError {
     /// The cluster did not accept it.
     Client(ClientError),
-    /// It cannot be read here, or is not on most servers in time.
+    /// The package is unreadable, or did not reach a quorum in time.
     Other(CommandError),
 }
 

@@ -123,15 +123,15 @@ impl SpecSource<'_> {
     }
 }
 
-/// The way in which a command goes on once it knows its changes.
+/// The action to take once the changes are computed.
 #[derive(Debug, Clone, Copy)]
 pub enum Intent {
-    /// It only shows them.
+    /// Only show the changes.
     Plan {
         /// True for `--json`.
         json: bool,
     },
-    /// It makes them, and follows them for at most this time.
+    /// Apply the changes, and optionally wait for the rollout.
     Apply {
         /// True to skip the confirmation.
         yes: bool,
@@ -148,7 +148,7 @@ pub fn ask(yes: bool, question: &str) -> Result<(), CommandError> {
     if yes || confirmed(question)? { Ok(()) } else { Err(CommandError::new("not applied")) }
 }
 
-/// Follows a platform like Icefield's own cluster, until it is done or the user presses Ctrl-C.
+/// Waits for a rollout on another platform, until it is done or the user presses Ctrl-C.
 pub async fn follow(
     platform: Platform,
     is_undo: bool,
@@ -163,7 +163,7 @@ pub async fn follow(
         tokio::time::sleep(pause).await;
         let start = std::time::Instant::now();
         let view = look().await;
-        // A large or busy cluster is asked less often.
+        // Poll a large or busy cluster less often.
         pause = start.elapsed().clamp(POLL_INTERVAL, 8 * POLL_INTERVAL);
         view.map(Some)
     };
@@ -173,14 +173,14 @@ pub async fn follow(
     }
 }
 
-/// A person's request about one rollout.
+/// A user's action on one rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RolloutRequest {
-    /// Go back to the previous revision.
+    /// Roll back to the previous revision.
     Undo,
     /// Try a failed rollout again.
     Retry,
-    /// Continue a rollout that waits for confirmation.
+    /// Promote a rollout that is waiting for approval.
     Promote,
 }
 

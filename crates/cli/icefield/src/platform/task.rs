@@ -44,7 +44,7 @@ pub enum Task<'a> {
         /// True for `--json`.
         json: bool,
     },
-    /// `rebalance`.
+    /// `cluster rebalance`.
     Rebalance {
         /// The cluster.
         on: &'a OnArgs,
@@ -73,7 +73,7 @@ pub struct DeployTask<'a> {
     pub source: SpecSource<'a>,
     /// The options that only Kubernetes uses.
     pub kubernetes: &'a KubernetesArgs,
-    /// True to adopt existing objects that are not part of the declaration.
+    /// True to adopt existing objects that are not part of the stack.
     pub take_over: bool,
     /// True to continue if some replicas fit nowhere.
     pub allow_unplaced: bool,

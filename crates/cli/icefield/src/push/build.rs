@@ -1,4 +1,4 @@
-//! Builds a commit in sandboxes, and takes over the results without trusting them.
+//! Builds a commit in sandboxes, and imports the untrusted results.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsString;
@@ -20,10 +20,10 @@ use crate::connect::is_dev_cluster;
 use crate::packages::{publish, send_from};
 use crate::wanted::{applied_spec, team_context};
 
-/// The largest spec that a sandbox may answer with, in bytes as JSON.
+/// The size limit of a spec returned by a sandbox, in bytes of JSON.
 const MAX_SPEC_SIZE: u64 = 32 << 20;
 
-/// The files of a commit, and what they are to be.
+/// A checked-out commit, and the stack to deploy it as.
 pub(super) struct Commit<'a> {
     /// The stack; `None` for the fleet's.
     pub(super) stack: Option<&'a StackName>,
@@ -56,7 +56,7 @@ impl Pipeline<'_> {
             job.step = BuildStep::Build { logins: logins.collect::<Result<_, _>>()?, spec: Box::new(answer.spec) };
             let team = commit.stack.map(StackName::team);
             let waiting = || (self.say)("… waiting for other builds on this server");
-            // A team's directory has one user at a time. That also keeps one team from taking all builders.
+            // A team's builds are serialized, because they share a directory. That also keeps one team from taking all builders.
             let lock = format!("team.{}", team.map_or("", |team| team.as_str()));
             let _team = session.directories.lock(&lock, 1, &session.stop, waiting)?;
             let builders = std::thread::available_parallelism().map_or(2, usize::from).max(2);
@@ -161,7 +161,7 @@ impl Pipeline<'_> {
     }
 }
 
-/// Returns the logins that the images of a spec need.
+/// Returns the registry credentials that a spec's images need.
 fn required_logins(spec: &mut Spec) -> Vec<RegistryLoginRequest> {
     let mut wanted = Vec::new();
     for (namespace, unit) in units(spec) {

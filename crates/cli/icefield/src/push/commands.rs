@@ -1,4 +1,4 @@
-//! The commands that a user has by SSH besides git's.
+//! The non-git commands available over SSH.
 
 use std::collections::BTreeMap;
 
@@ -94,7 +94,7 @@ fn status(session: &Session, only: Option<&StackName>) -> Result<(), CommandErro
 }
 
 fn rollback(session: &Session, build_settings: &BuildSettings, name: &StackName) -> Result<(), CommandError> {
-    // It goes on to its end without a reader.
+    // The rollback completes even if the client disconnects.
     let say = |text: &str| drop(output::line(text.trim_end()));
     let mut kept =
         LockedRepository::enter(session, &name.repository, |ahead| say(&format!("… waiting for pushes: {ahead} ahead")))?;

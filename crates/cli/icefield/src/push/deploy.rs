@@ -1,4 +1,4 @@
-//! The meaning of a pushed branch.
+//! Turns pushed branches into deployments.
 
 use icefield_api::operations::GetReleases;
 use icefield_api::{ApplyRequest, Stack};

@@ -1,5 +1,5 @@
-//! The work of a git endpoint's sessions that needs declarations: building a commit, putting it in force, and the commands by SSH.
-//! The crate `icefield-gitops` has git, the connections and the sandbox.
+//! The parts of a git session that involve stacks: building a commit, applying it, and the SSH commands. `icefield-gitops` provides git,
+//! the connections and the sandbox.
 
 mod build;
 mod commands;
@@ -27,14 +27,14 @@ pub(crate) struct BuildSettings {
     pub(crate) build: BuildOptions,
 }
 
-/// The way of one commit into force.
+/// The pipeline that builds and deploys one commit.
 #[derive(Clone, Copy)]
 struct Pipeline<'a> {
     session: &'a Session,
     build_settings: &'a BuildSettings,
-    /// A client with the rights of the user who is responsible for it.
+    /// A client with the permissions of the deploying user.
     client: &'a Client,
-    /// The lease that keeps others from changing the declaration meanwhile.
+    /// The lease that prevents concurrent changes to the stack.
     lease: &'a Lease,
     /// Shows text to that user.
     say: &'a (dyn Fn(&str) + Sync),

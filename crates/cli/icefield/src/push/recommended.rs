@@ -7,10 +7,10 @@ use icefield_spec::{Autosize, StackName, ServiceName};
 
 use crate::connect::NO_WAIT;
 
-/// The most services for whose number of replicas something is proposed. Each takes a request.
+/// The maximum number of services that get a replica recommendation. Each costs a request.
 const MAX_FORECASTS: usize = 20;
 
-/// Returns the proposals for the services of a declaration.
+/// Returns the recommendations for a stack's services.
 pub(super) async fn recommended(
     client: &Client,
     stack: Option<&StackName>,

@@ -1,4 +1,4 @@
-//! Applies a spec, tells how its replicas come up, and takes it back if they do not.
+//! Applies a spec, reports the rollout's progress, and rolls back on failure.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -20,23 +20,23 @@ use crate::progress::{Progress, service_progress};
 use crate::status_follower::StatusFollower;
 use crate::{connect, render};
 
-/// The longest time that a rollout is waited for. Each of its steps has its own deadline, so only a long job takes this long.
+/// The overall rollout timeout. Each step has its own deadline, so only a long job reaches it.
 const ROLLOUT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 /// The number of last lines that are shown of a replica that has failed.
 const LOG_LINES: u32 = 15;
 /// The number of services and jobs whose last lines are shown.
 const MAX_LOGS_SHOWN: usize = 3;
 
-/// The way in which a rollout is waited for.
+/// The options for waiting on a rollout.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Waiting {
     /// True to return at once.
     pub(super) skips: bool,
-    /// True to confirm canaries that wait for a person.
+    /// True to promote canaries automatically.
     pub(super) promotes: bool,
 }
 
-/// Returns the request that puts an earlier release in force again; without one, that removes the declaration.
+/// Returns the request that reapplies an earlier release, or removes the stack if there is none.
 pub(super) fn withdrawal(stack: &Stack, to: Option<&Release>, cluster: &Spec) -> ApplyRequest {
     let (commit, variables) = to.map(|release| (release.commit.clone(), release.variables.clone())).unwrap_or_default();
     let spec = to.map_or_else(|| Spec::empty(cluster.cluster.clone()), |release| Spec::clone(&release.spec));
@@ -56,8 +56,8 @@ impl Pipeline<'_> {
         }
     }
 
-    /// Applies a request and waits until what it changes is healthy. If that fails, a team's stack goes back to the release
-    /// `before`. Returns the version of the apply.
+    /// Applies a request and waits until the changed services are healthy. On failure, a team's stack is rolled back to the release
+    /// `before`. Returns the applied version.
     pub(super) fn roll_out(
         &self,
         request: ApplyRequest,
@@ -68,7 +68,7 @@ impl Pipeline<'_> {
         if self.session.stop.load(std::sync::atomic::Ordering::Relaxed) {
             return Err(icefield_gitops::PushError::Cancelled.into());
         }
-        // From here on it goes to its end even without the pusher, so that the branch says what runs.
+        // From here on, finish even if the client disconnects, so that the branch matches what runs.
         let request = ApplyRequest { allow_unplaced: false, ..request };
         let applied = self.session.wait(self.client.apply(&request))?;
         if waiting.skips {
@@ -98,7 +98,7 @@ impl Pipeline<'_> {
         Err(failure)
     }
 
-    /// Tells how the changes of a plan come about. Returns the failure of the rollout, if it fails.
+    /// Reports the rollout's progress. Returns its failure, if any.
     async fn follow(
         &self,
         request: &ApplyRequest,
@@ -162,11 +162,11 @@ impl Pipeline<'_> {
         Ok(None)
     }
 
-    /// Confirms the canaries that wait for it. Returns true if there was one.
+    /// Promotes the canaries that are waiting for approval. Returns true if there were any.
     async fn promote(&self, status: &Status) -> bool {
         let mut has_promoted = false;
         for service in &status.services {
-            // The others refuse it.
+            // Services without a waiting canary reject the request.
             if self.client.rollout(&service.name, RolloutAction::Promote).await.is_ok() {
                 (self.say)(&format!("promoted the canary of {}", service.name));
                 has_promoted = true;

@@ -1,4 +1,4 @@
-//! One round of a followed branch: fetch it, apply a new commit, look for drift, and propose the cluster's own changes.
+//! One GitOps sync: fetch the branch, apply a new commit, detect drift, and propose the cluster's own changes.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -25,7 +25,7 @@ use crate::connect;
 /// The value of [`SyncReport::failures`] for a commit whose rollout has failed. Trying it again would harm the service again.
 const FOR_GOOD: u32 = u32::MAX;
 
-/// Carries out the round that the endpoint has claimed, and reports it.
+/// Runs the sync that the endpoint has claimed, and reports the result.
 pub(super) fn run(
     session: &Session,
     build_settings: &BuildSettings,
@@ -78,7 +78,7 @@ struct Round<'a> {
     pipeline: Pipeline<'a>,
     stack: Option<&'a StackName>,
     source: &'a GitopsSource,
-    /// The report of the last round, which becomes that of this one.
+    /// The previous sync's report, updated in place.
     report: SyncReport,
 }
 
@@ -109,7 +109,7 @@ impl Round<'_> {
         }
         report.outcome = SyncOutcome::Failed;
         report.failures = report.failures.saturating_add(1);
-        // A build may have failed by chance, so it is tried again after ever longer pauses.
+        // A build failure may be transient, so retry with exponential backoff.
         if !report.failures.is_power_of_two() && (before == SyncOutcome::Failed || report.failures == FOR_GOOD) {
             return Ok(());
         }
@@ -118,7 +118,7 @@ impl Round<'_> {
         self.reconcile(&remote, commit, releases.first(), recommended)
     }
 
-    /// Returns the proposals of `auto()`, and true if the last round has had the same ones. No deploy fails for want of them.
+    /// Returns the recommendations of `auto()`, and true if they are unchanged since the last sync. Errors here never fail a deploy.
     fn recommended(&mut self) -> (Vec<Edit>, bool) {
         let Pipeline { session, client, .. } = self.pipeline;
         let edits = self.source.review.as_ref().and_then(|_| session.wait(recommended(client, self.stack)).ok());
@@ -171,7 +171,7 @@ impl Round<'_> {
         } else {
             edits.extend(recommended);
         }
-        // An apply ends a scale if the file has another number than before.
+        // An apply clears a manual scale if the file's replica count has changed.
         plan.scaled.retain(|scaled| scaled.file == scaled.scale.declared);
         let mut details = drift(&plan, is_new);
         let outcome = match (details.is_empty(), config.heal) {
@@ -260,7 +260,7 @@ fn describe(change: &Edit) -> String {
     }
 }
 
-/// Returns a line for each difference between the cluster and a commit. Those that a new commit brings are no drift.
+/// Returns a line for each difference between the cluster and a commit. Changes introduced by a new commit are not drift.
 fn drift(plan: &PlanReport, is_new: bool) -> Vec<String> {
     let changes = plan.changes.iter().filter(|change| change.kind != "replica" && !is_new);
     let changes = changes.map(|change| {

@@ -1,5 +1,5 @@
-//! The part of a build that runs in the sandbox. It reads a [`BuildJob`], and writes a [`BuildResponse`] as a line of JSON, followed
-//! by the packages that it names. Everything for people goes to standard error.
+//! The part of a build that runs in the sandbox. It reads a [`BuildJob`], and writes a [`BuildResponse`] as a line of JSON, followed by the
+//! packages that it lists. Human-readable output goes to stderr.
 
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
@@ -23,7 +23,7 @@ use crate::{output, packages};
 /// The directory within `/tmp` that gets the closures, as a binary cache.
 pub(super) const CLOSURES: &str = "closures";
 
-/// The order for a sandbox.
+/// A build request for a sandbox.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct BuildJob {
     /// The directory of the commit with the declaration.
@@ -121,7 +121,7 @@ fn write(answer: &BuildResponse) -> Result<(), CommandError> {
     Ok(writeln!(io::stdout(), "{}", serde_json::to_string(answer).map_err(io::Error::other)?)?)
 }
 
-/// Returns the commit's declaration, or one that is proposed for it, and says which.
+/// Returns the commit's config file, or generates one, and prints which.
 fn find_source(
     directory: &Path,
     team: Option<TeamContext>,
@@ -182,7 +182,7 @@ fn needs_network(run: &Run) -> bool {
     run.closures().is_some() || matches!(run, Run::Container(_)) || run.packages().iter().any(is_download)
 }
 
-/// Leaves the systems that were built here for the endpoint.
+/// Exports the built NixOS systems for the endpoint.
 fn export_systems(spec: &Spec, build: &BuildOptions) -> Result<(), CommandError> {
     let config = build.nix.config();
     let systems = spec.bases.values().filter_map(|base| base.system.clone());
@@ -194,7 +194,7 @@ fn export_systems(spec: &Spec, build: &BuildOptions) -> Result<(), CommandError>
     exported.map_err(|error| CommandError::caused_by("cannot export the NixOS systems", &error))
 }
 
-/// Gives the closures of a spec the names of their contents, and leaves them for the endpoint.
+/// Makes a spec's closures content-addressed, and exports them for the endpoint.
 fn export_closures(spec: &mut Spec, build: &BuildOptions) -> Result<(), CommandError> {
     let closures = units(spec).filter_map(|(_, unit)| unit.run.closures_mut());
     let mut paths: Vec<&mut StorePath> = closures.flat_map(|closures| closures.values_mut()).collect();
@@ -211,7 +211,7 @@ fn export_closures(spec: &mut Spec, build: &BuildOptions) -> Result<(), CommandE
 /// Writes the settings with which Podman builds here: without cgroups, networks and a runtime of its own.
 fn configure_podman() -> io::Result<()> {
     const OVERLAYFS: i64 = 0x794c_7630;
-    // Layers cannot be stacked on a file system that is a stack itself.
+    // The overlay driver does not work on top of overlayfs.
     let driver = if rustix::fs::statfs("/work")?.f_type == OVERLAYFS { "vfs" } else { "overlay" };
     let storage = format!(
         "[storage]\ndriver = \"{driver}\"\ngraphroot = \"/work/images\"\nrunroot = \"/tmp/podman/run\"\n\

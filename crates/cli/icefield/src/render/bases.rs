@@ -61,7 +61,7 @@ pub(crate) fn base_history(history: &BaseHistory) -> String {
     table.render()
 }
 
-/// Returns a line for each NixOS system that a node was to run.
+/// Returns a line for each NixOS system deployed to a node.
 pub(crate) fn node_history(history: &NodeHistory) -> String {
     if history.entries.is_empty() {
         return format!("node {} has no system history yet\n", history.node);

@@ -36,7 +36,7 @@ pub(crate) fn repositories(repositories: &BTreeMap<RepositoryName, Repository>) 
     table.render()
 }
 
-/// Returns a line for each followed branch, and below them what is wrong with each.
+/// Returns a line for each GitOps source, followed by their errors.
 pub(crate) fn gitops_sources(sources: &[GitopsStatus]) -> String {
     let mut table = Table::new(["STACK", "SOURCE", "BRANCH", "APPLIED", "STATE", "CHECKED"]);
     let mut details = String::new();

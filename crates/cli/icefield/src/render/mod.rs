@@ -1,4 +1,4 @@
-//! Turns answers into text for people. Nothing here speaks to a cluster or prints.
+//! Formats API responses as text. This module does no network I/O and prints nothing.
 
 mod audit;
 mod autoscale;

@@ -27,7 +27,7 @@ fn without_limits(nodes: &[NodeStatus]) -> Option<&str> {
     common
 }
 
-/// Describes the trouble of a node with a log sink.
+/// Describes a node's problem with a log sink.
 fn log_sink(trouble: &LogSinkFailure) -> Vec<String> {
     let LogSinkFailure { sink, failure, refused, refusal, lost } = trouble;
     let mut notes = Vec::new();

@@ -86,7 +86,7 @@ fn moves(proposal: &RebalanceProposal) -> String {
         return text;
     }
     let gain = style(format!("{:.2}", before - after)).green().bold();
-    // Wishes that are fulfilled make the cost negative, and then a share of it means nothing.
+    // Satisfied preferences can make the cost negative, and then a percentage is meaningless.
     let share = if *before > 0.0 && *after >= 0.0 {
         format!(" ({:.1} %)", (before - after) / before * 100.0)
     } else {

@@ -3,7 +3,7 @@ use icefield_spec::{ServiceName, Size};
 
 use crate::render::{Table, amount, count};
 
-/// Returns a line for each service, with the CPU and the memory that a replica asks for, uses, and should have.
+/// Returns a line for each service, with the requested, used and recommended CPU and memory per replica.
 pub(crate) fn sizes<'a>(services: impl IntoIterator<Item = (&'a ServiceName, &'a Sizing)>) -> String {
     let mut services = services.into_iter().peekable();
     if services.peek().is_none() {

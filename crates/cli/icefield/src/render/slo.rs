@@ -4,7 +4,7 @@ use icefield_spec::Millis;
 use super::table::Table;
 use crate::paint::style;
 
-/// Returns the indicators of services, their objectives, and the reasons why some metrics could not be read.
+/// Renders the services' SLIs and SLOs, and any scrape errors.
 pub(crate) fn slos(slos: &SloReport) -> String {
     if slos.services.is_empty() {
         return "There are no services.\n".into();
@@ -70,7 +70,7 @@ fn objective_row(service: &ServiceSlos, status: &ObjectiveStatus) -> [String; 7]
     ]
 }
 
-/// Writes a share. It is cut and not rounded, so that 99.9999 % does not look perfect.
+/// Formats a percentage. It is truncated, not rounded, so that 99.9999 % does not look perfect.
 fn percent(share: f64) -> String {
     format!("{}%", (share * 1e5 + 1e-6).floor() / 1e3)
 }

@@ -12,7 +12,7 @@ use crate::render::{Table, amount, count};
 pub(crate) struct Top {
     schema: u32,
     replicas: Vec<TopReplica>,
-    /// The nodes that have not told what they use.
+    /// The nodes that did not report usage.
     silent: Vec<Name>,
 }
 
@@ -22,7 +22,7 @@ struct TopReplica {
     #[serde(skip)]
     service: ServiceName,
     node: Name,
-    /// The CPU time, in thousandths of a core.
+    /// The CPU usage in millicores.
     cpu_millis: u64,
     /// The memory in bytes, and its limit.
     memory: u64,

@@ -56,7 +56,7 @@ pub(crate) fn join_tokens(tokens: &[JoinTokenStatus]) -> String {
     table.render()
 }
 
-/// Returns a line for each token of a person or a program. Tokens that end soon after `now` are highlighted.
+/// Returns a line for each user token. Tokens that expire soon after `now` are highlighted.
 pub(crate) fn user_tokens(tokens: &[UserTokenStatus], now: Timestamp) -> String {
     let mut table = Table::new(["NAME", "ROLE", "NAMESPACES", "CREATED", "BY", "SECRETS"]);
     let secret = |(id, ends): &(TokenId, Option<Timestamp>)| match ends {
@@ -82,7 +82,7 @@ pub(crate) fn user_tokens(tokens: &[UserTokenStatus], now: Timestamp) -> String 
     table.render()
 }
 
-/// Returns the warning for a user whose token ends soon.
+/// Returns the warning for a token that expires soon.
 pub(crate) fn token_end(ends: Timestamp, now: Timestamp) -> String {
     format!(
         "{} your token expires {}, at {}; ask an admin for a new one (`icefield auth token rotate NAME`) and log in with it\n",

@@ -1,4 +1,4 @@
-//! The parts of an agent's configuration that follow from its machine.
+//! The agent settings that are detected from the host.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket};
@@ -23,7 +23,7 @@ pub(super) fn resolve(address: &str) -> Result<IpAddr, CommandError> {
 
 /// Returns the address of the agent's DNS server, if it has one.
 pub(super) fn dns_address(arguments: &AgentArgs) -> Option<SocketAddr> {
-    /// A loopback address that no usual resolver has.
+    /// A loopback address that no common resolver uses.
     const OWN: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 77);
     if arguments.dns.is_some() || !arguments.manage_host {
         return arguments.dns;
@@ -68,7 +68,7 @@ pub(super) fn memory() -> Result<Bytes, CommandError> {
     Ok(Bytes::new(kibibytes * 1024))
 }
 
-/// Returns the variables that every replica gets: enough to find programs and to write text.
+/// Returns the minimal environment that every replica inherits, such as `PATH` and the locale.
 pub(super) fn base_environment() -> BTreeMap<String, String> {
     const INHERITED: [&str; 10] =
         ["PATH", "HOME", "LANG", "LC_ALL", "LOCALE_ARCHIVE", "TZ", "TZDIR", "TMPDIR", "USER", "SHELL"];

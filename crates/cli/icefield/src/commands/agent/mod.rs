@@ -235,8 +235,7 @@ async fn serve(config: AgentConfig) -> Result<(), AgentError> {
     agent.shut_down(how).await
 }
 
-/// Returns the users that services run as. A cluster without certificates belongs to a developer, and its programs run as that
-/// person.
+/// Returns the users that services run as. In a dev cluster, they run as the developer.
 fn users(arguments: &AgentArgs, is_fleet: bool) -> Result<ServiceUsers, CommandError> {
     let users = arguments.allow_user.iter().cloned().map(Privilege::User);
     let groups = arguments.allow_group.iter().cloned().map(Privilege::Group);
@@ -300,8 +299,8 @@ fn system(arguments: &AgentArgs, sources: &Sources) -> Option<SystemConfig> {
     })
 }
 
-/// Returns the agent's credentials: the token of a cluster that speaks plain HTTP; else the identity in its directory; else, or if
-/// --join has a new token, the identity that it gets by joining.
+/// Returns the agent's credentials: the token of a plain HTTP cluster, or else the stored identity. Joins first if there is no identity or
+/// --join has a new token.
 async fn security(arguments: &AgentArgs) -> Result<Security, CommandError> {
     let servers = connect::server_urls(&arguments.cluster.server)?;
     let directory = IdentityDirectory::new(&arguments.data);
@@ -334,7 +333,7 @@ async fn security(arguments: &AgentArgs) -> Result<Security, CommandError> {
         return match found {
             Some(found) if found == own => {
                 let keyring = saved_keyring(directory, content);
-                // Servers may have been removed while the agent was off. It must not believe those any more.
+                // Servers may have been removed while the agent was down, and must no longer be trusted.
                 if let Err(error) = keyring.survey(&servers).await {
                     tracing::warn!(%error, "this node does not trust most of the servers; it may have to rejoin");
                 }

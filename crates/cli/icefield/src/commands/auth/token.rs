@@ -139,7 +139,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &TokenArgs) -> Result<u8, Co
     })
 }
 
-/// Says on standard error when a new token ends: standard output has only the token.
+/// Prints a new token's expiry to stderr, so that stdout has only the token.
 fn print_expiry(tokens: &UserTokens, name: &Name, id: TokenId) {
     let secrets = tokens.tokens.iter().filter(|status| status.name == *name).flat_map(|status| &status.secrets);
     let ends = secrets.into_iter().find_map(|(known, ends)| (*known == id).then_some(*ends)?);

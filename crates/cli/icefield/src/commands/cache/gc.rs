@@ -32,7 +32,7 @@ pub(crate) struct GcArgs {
     json: JsonArgs,
 }
 
-/// The default for --older-than: an upload's paths need time until something refers to them.
+/// The default for --older-than. It protects fresh uploads that no root refers to yet.
 const GRACE_PERIOD: Duration = Duration::from_secs(3600);
 
 pub(super) fn run(arguments: &GcArgs) -> Result<u8, CommandError> {

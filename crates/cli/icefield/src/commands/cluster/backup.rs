@@ -69,7 +69,7 @@ async fn has_secrets(client: &Client) -> Result<bool, CommandError> {
     Ok(!client.ca().await?.authorities.is_empty() || !client.secrets().await?.secrets.is_empty())
 }
 
-/// Returns the key of the cluster's secrets; `None` if there is none. It is encrypted for this process on its way.
+/// Fetches the cluster's encryption key, if there is one. It is sealed to this process in transit.
 async fn key(client: &Client) -> Result<Option<RecoveryKey>, CommandError> {
     let own = ServerKey::generate();
     let answer = client.backup_key(&BackupKeyRequest { public: own.public().to_string() }).await?;
@@ -97,7 +97,7 @@ impl<'a> NewFile<'a> {
         Ok(Self { path, file, is_finished: false })
     }
 
-    /// Writes the file's whole content, and waits until it is on the disk.
+    /// Writes the content and syncs it to disk.
     fn finish(mut self, content: &[u8]) -> Result<&'a Path, CommandError> {
         let written = self.file.write_all(content).and_then(|()| self.file.sync_all());
         written.map_err(|error| CommandError::caused_by(format!("cannot write {}", self.path.display()), &error))?;

@@ -29,7 +29,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &HistoryArgs) -> Result<u8, 
             return Err(CommandError::new(format!("stack {name} not found"))
                 .hint("list stacks with `icefield stack list`"));
         }
-        // The cluster's list is shared by all teams, so it may have lost some.
+        // The cluster-wide history is shared by all teams, so it may have dropped some of this stack's versions.
         history.kept = releases.iter().map(|release| release.entry.version).collect();
         history.entries.retain(|entry| !history.kept.contains(&entry.version));
         history.entries.extend(releases.iter().map(|release| release.entry.clone()));

@@ -58,7 +58,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &MetricsArgs) -> Result<u8, 
                 client.metrics(MetricsOf::Replica(&replica)).await?
             }
             MetricsCommand::Show { .. } => {
-                // Only the leader has those of the whole cluster.
+                // Only the leader has cluster-wide metrics.
                 let servers = client.call(ListServers, [], &()).await?.servers;
                 let (leader, others): (Vec<_>, Vec<_>) = servers.into_iter().partition(|server| server.leader);
                 if !others.is_empty() && !leader.is_empty() {

@@ -1,4 +1,4 @@
-//! The xDS server, in the variant of the protocol that is JSON over HTTP.
+//! The xDS server, using the protocol's REST-JSON variant.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -29,14 +29,14 @@ use crate::args::{ClusterArgs};
 use crate::command_error::{CommandError};
 use crate::{connect, daemon, output};
 
-/// The longest time that a request is held without news. Envoy waits for 30 s.
+/// The long-poll timeout, which must be below Envoy's request timeout of 30 s.
 const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(20);
-/// The time between two looks at the routes. Endpoints are followed at once.
+/// The poll interval for routes. Endpoints are watched instead.
 const ROUTE_POLL_INTERVAL: Duration = Duration::from_secs(2);
-/// The time that Envoy gets to learn of a cluster before a route leads to it, and to give up a route before its cluster goes.
+/// The time for Envoy to load a cluster before a route uses it, and to drop a route before its cluster is removed.
 const PROPAGATION_DELAY: Duration = Duration::from_millis(500);
 
-/// The limits of its connections. An Envoy has one for each service, and three more.
+/// The connection limits. An Envoy opens one connection per service, plus three.
 const LIMITS: Limits = Limits {
     connections: 8_192,
     authentication_timeout: Duration::from_secs(10),
@@ -112,13 +112,13 @@ impl Host for XdsHost {
     type Body = Body;
 
     fn accept(&self, client: NewClient) -> Option<impl HttpService<Body> + use<>> {
-        // Envoy proves nothing, and its requests are held for longer than a stranger may stay.
+        // Envoy does not authenticate, but its long polls outlast the timeout for unauthenticated clients.
         client.slot.authenticate(Some(&network(client.address).to_string())).ok()?;
         Some(TowerToHyperService::new(self.0.clone()))
     }
 }
 
-/// A gateway as the cluster has it.
+/// Tracks a gateway's routes and endpoints.
 struct GatewayWatcher {
     client: Client,
     name: ServiceName,
@@ -143,7 +143,7 @@ impl GatewayWatcher {
         self.gateway().map(|gateway| gateway.resources()).unwrap_or_default()
     }
 
-    /// Prints the files that Envoy needs and the settings that it lacks, as far as they are new.
+    /// Logs new warnings about required files and unsupported settings.
     fn log_warnings(&mut self) {
         let notes = self.gateway().map(|gateway| gateway.notes(&self.spec)).unwrap_or_default();
         notes.iter().filter(|note| !self.notes.contains(note)).for_each(|note| tracing::warn!("{note}"));
@@ -174,7 +174,8 @@ impl GatewayWatcher {
             let old = Arc::clone(&served.borrow());
             let new = self.resources();
             if old.clusters != new.clusters {
-                // Envoy asks for each kind by itself, so the order is made here: new clusters, routes, and then the end of old clusters.
+                // Envoy polls each resource type independently, so order the updates here: add clusters, update routes, then remove old
+                // clusters.
                 let clusters = joined(&new.clusters, &old.clusters, "name");
                 let endpoints = joined(&new.endpoints, &old.endpoints, "cluster_name");
                 for routing in [&*old, &new] {
@@ -203,7 +204,7 @@ fn joined(new: &[Value], old: &[Value], key: &str) -> Vec<Value> {
 struct Offers(Mutex<BTreeMap<&'static str, (String, Instant, u32)>>);
 
 impl Offers {
-    /// Counts an offer. An Envoy that refuses one asks again at once and gives no reason, so repetitions are slowed down and reported.
+    /// Counts an offer. After rejecting one, Envoy retries immediately and gives no reason, so repeats are throttled and logged.
     async fn throttle(&self, kind: &'static str, version: &str) {
         let count = {
             let mut all = self.0.lock();
@@ -223,7 +224,7 @@ impl Offers {
     }
 }
 
-/// Answers a request once its resources have another version than Envoy has.
+/// Responds once the requested resources differ from Envoy's version.
 async fn discover(
     State((mut served, offers)): State<(watch::Receiver<Arc<EnvoyResources>>, Arc<Offers>)>,
     Path(kind): Path<String>,

@@ -55,7 +55,7 @@ enum GitCommand {
     Build(Box<BuildOptions>),
 }
 
-/// A key that has reached the system's sshd.
+/// A public key offered to the system's sshd.
 #[derive(Debug, Args)]
 struct SshdKeyArgs {
     /// The endpoint's socket

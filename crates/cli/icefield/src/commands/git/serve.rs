@@ -77,7 +77,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &GitServeArgs) -> Result<u8,
     connect::runtime()?.block_on(async {
         let serving = async {
             let _tasks = start(arguments, &endpoint, &client, keyring.as_ref()).await?;
-            // After an upgrade, systemd starts the new program.
+            // After an upgrade, systemd starts the new binary.
             while !endpoint.is_idle() || std::env::current_exe().is_ok_and(|program| program.exists()) {
                 tokio::time::sleep(CERT_RELOAD_INTERVAL).await;
             }
@@ -101,7 +101,7 @@ pub(super) fn run(cluster: &ClusterArgs, arguments: &GitServeArgs) -> Result<u8,
     })
 }
 
-/// Refuses to start without the programs that every push needs.
+/// Checks that the tools every push needs are installed.
 pub(crate) fn check_tools() -> Result<(), CommandError> {
     for (program, package) in [("git", "git"), ("bwrap", "bubblewrap"), ("unshare", "util-linux")] {
         if Command::new(program).arg("--version").output().is_err() {
@@ -112,7 +112,7 @@ pub(crate) fn check_tools() -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Starts to serve. It ends when the returned tasks are dropped.
+/// Starts serving, until the returned tasks are dropped.
 async fn start(
     arguments: &GitServeArgs,
     endpoint: &Arc<Endpoint>,

@@ -57,7 +57,7 @@ pub(crate) fn run(arguments: &LoginArgs) -> Result<u8, CommandError> {
     Ok(0)
 }
 
-/// Checks a token with the cluster at `urls`, keeps it for later commands, and says so.
+/// Verifies a token against the cluster at `urls`, and saves the login.
 pub(crate) fn log_in(urls: Vec<String>, token: &str) -> Result<(), CommandError> {
     let token = connect::read_token(token)?;
     let client: Client = connect::pinned(urls.clone(), &token);
@@ -80,7 +80,7 @@ pub(crate) fn log_in(urls: Vec<String>, token: &str) -> Result<(), CommandError>
     output::line(&format!("logged in; updated {} with the token and the URLs of {servers}", LoginFile::path()?.display()))
 }
 
-/// Asks a person for the token, and does not show what is typed.
+/// Prompts for the token without echo.
 fn ask_for_token(is_logged_in: bool) -> Result<String, CommandError> {
     // One of the two outputs may be a file.
     let Some(term) = [Term::stderr(), Term::stdout()].into_iter().find(Term::is_term) else {

@@ -55,7 +55,7 @@ pub(super) fn run(arguments: &ConsoleArgs) -> Result<(), CommandError> {
     output::line("")
 }
 
-/// Sends what is typed to the machine, until that is [`ESCAPE`].
+/// Forwards keyboard input to the machine until [`ESCAPE`].
 fn forward_input(mut machine: &UnixStream) -> io::Result<()> {
     for key in io::stdin().lock().bytes() {
         match key? {

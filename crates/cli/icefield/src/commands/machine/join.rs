@@ -21,9 +21,9 @@ use crate::paint::one_line;
 /// The start of the lines on the machine's console.
 pub(super) const CONSOLE_PREFIX: &str = "icefield: ";
 
-/// The first pause between two attempts, and the longest one.
+/// The initial and maximum retry backoff.
 const BACKOFF: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
-/// The pause after the cluster has refused the machine. Each refusal is an entry of its audit log.
+/// The backoff after the cluster rejects the machine. Each rejection adds an audit log entry.
 const REJECTION_BACKOFF: Duration = Duration::from_secs(30);
 
 /// Joins this machine using its seed, and runs the agent; images do this at boot
@@ -129,7 +129,7 @@ fn reason(error: &BootError) -> String {
     }
 }
 
-/// Writes a line to the log and to the console, which may be all that a person can see of a machine that does not join.
+/// Writes a line to the log and the console, which may be the only way to debug a machine that does not join.
 fn announce(boot: &Boot, line: &str) {
     let line = one_line(line.to_owned());
     tracing::info!("{line}");

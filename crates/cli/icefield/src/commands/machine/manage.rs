@@ -44,7 +44,7 @@ struct MachineJson {
     address: Ipv4Addr,
     /// The process id of its QEMU; `None` if it is off.
     pid: Option<i32>,
-    /// The state of its node; `None` if the cluster does not answer.
+    /// The node's state; `None` if the cluster is unreachable.
     node: Option<NodeState>,
     cores: u64,
     memory: Bytes,

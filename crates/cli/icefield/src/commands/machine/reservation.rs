@@ -1,4 +1,4 @@
-//! The number of machines that a pool needs for the replicas that are there or expected.
+//! Computes how many machines a pool needs for current and forecast replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,12 +6,12 @@ use icefield_api::{Forecast, ForecastUse, NodeState, NodeStatus, ScalingBlocker,
 use icefield_cluster::reconcile::place_offline;
 use icefield_spec::{Millis, Name, Spec, Timestamp};
 
-/// Returns the most replicas that a service needs from `now` until a machine, which takes `lead`, and a replica on it have started.
+/// Returns a service's peak replica count from `now` until a new machine (which takes `lead`) and a replica on it could start.
 pub(super) fn expected_replicas(forecast: &Forecast, now: Timestamp, lead: Millis) -> u32 {
     if forecast.autoscale.recommend || forecast.blocker == Some(ScalingBlocker::Pinned) {
         return forecast.replicas;
     }
-    // Replicas without room were taken back, but are still needed.
+    // Replicas that were withdrawn for lack of capacity still count as demand.
     let unmet = forecast.need.filter(|need| *need > forecast.replicas as f32 * 1.1).map(|need| need.ceil() as u32);
     let planned = forecast
         .changes
@@ -21,7 +21,7 @@ pub(super) fn expected_replicas(forecast: &Forecast, now: Timestamp, lead: Milli
     planned.chain(unmet).map(|replicas| forecast.autoscale.clamp(replicas)).fold(forecast.replicas, u32::max)
 }
 
-/// Reduces `spec` to the nodes that take replicas now, and gives its services the sizes that they ask for.
+/// Restricts `spec` to schedulable nodes, and fills in the services' current resource requests.
 pub(super) fn current_spec(spec: &mut Spec, status: &Status) {
     let usable = status.nodes.iter().filter(|node| is_usable(node.state));
     let usable: BTreeSet<&Name> = usable.map(|node| &node.name).collect();
@@ -39,13 +39,13 @@ pub(super) fn current_spec(spec: &mut Spec, status: &Status) {
     }
 }
 
-/// True if a node in this state counts as a machine of its pool. One that is briefly silent must not be replaced.
+/// True if a node in this state counts towards its pool. A briefly unreachable node must not be replaced.
 pub(super) const fn is_usable(state: NodeState) -> bool {
     matches!(state, NodeState::Ready | NodeState::Suspect)
 }
 
-/// Returns the fewest machines of `pool`, from `least` to `most`, on which as many replicas fit as on the most. So a replica that no
-/// further machine would help starts none.
+/// Returns the smallest size of `pool` within the bounds that fits as many replicas as the maximum size does. Replicas that no extra
+/// machine would help thus cause no scale-up.
 pub(super) fn needed_machines(spec: &Spec, pool: &Name, (mut least, mut most): (u32, u32)) -> u32 {
     let unplaced = |count: u32| {
         let mut spec = spec.clone();

@@ -255,7 +255,7 @@ pub(crate) async fn server_urls(client: &Client) -> Result<Vec<String>, CommandE
     Ok(urls)
 }
 
-/// Returns the lowest `wanted` names of a pool that are neither enrolled nor `is_taken`, or all of them, each with its number.
+/// Returns the lowest `wanted` names of a pool (or all) that are neither registered nor `is_taken`, each with its number.
 pub(super) fn free_names(
     nodes: &[NodeStatus],
     pool: &Name,

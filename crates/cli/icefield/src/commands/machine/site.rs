@@ -1,4 +1,4 @@
-//! The virtual machines of this user on this computer, and what they share.
+//! This user's local VMs and their shared resources.
 
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -25,7 +25,7 @@ use crate::{connect, output};
 
 /// The port at which machines get their seeds.
 const SEED_PORT: u16 = 7780;
-/// The time that the cluster's own server has to answer.
+/// The startup timeout of the local server.
 const SERVER_START: Duration = Duration::from_secs(60);
 
 /// The directory `machines` in the user's state.
@@ -51,7 +51,7 @@ struct SiteRecord {
 }
 
 impl Site {
-    /// Keeps other commands from changing the site until the returned file is closed.
+    /// Locks the site until the returned file is closed.
     pub(super) fn lock() -> Result<File, CommandError> {
         fs::create_dir_all(home()?)?;
         let file = File::create(home()?.join("machines.lock"))?;
@@ -158,7 +158,7 @@ impl Site {
         }
     }
 
-    /// Switches a machine on, unless it runs.
+    /// Starts a machine unless it is running.
     pub(super) fn power_on(&self, machine: &LocalMachine) -> Result<(), CommandError> {
         if machine.settings.form.is_fetched() {
             self.serve_seeds()?;

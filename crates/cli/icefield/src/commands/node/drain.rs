@@ -66,9 +66,9 @@ pub(super) async fn run(client: &Client, arguments: &DrainArgs) -> Result<u8, Co
     }
 }
 
-/// Follows a drain until nothing is left on the node.
+/// Waits until the node is empty.
 async fn follow(client: &Client, node: &Name, limit: Option<Duration>) -> Result<u8, CommandError> {
-    /// The shortest pause between two requests.
+    /// The minimum poll interval.
     const MIN_POLL_INTERVAL: Duration = Duration::from_millis(250);
     let start = Instant::now();
     let mut printed = Vec::new();
@@ -100,12 +100,12 @@ async fn follow(client: &Client, node: &Name, limit: Option<Duration>) -> Result
             let error = CommandError::new(message).code(apply::UNFINISHED).hint(hint);
             return Err(printed.into_iter().fold(error, CommandError::cause));
         }
-        // The larger the fleet, the more work the response is for the leader. It is asked less often then.
+        // The request is more expensive for the leader in a large fleet, so poll less often.
         tokio::time::sleep((asked.elapsed() * 10).max(MIN_POLL_INTERVAL).min(left)).await;
     }
 }
 
-/// Returns true once nothing runs on a node that is being drained; an error if the drain was ended.
+/// Returns true once a draining node is empty; fails if the drain was cancelled.
 fn is_finished(report: &DrainReport) -> Result<bool, CommandError> {
     match report.state {
         NodeState::Draining | NodeState::Suspect => Ok(report.is_done()),

@@ -176,7 +176,7 @@ async fn history(client: &Client, node: &Name) -> Result<NodeHistory, CommandErr
     with_hint(client, node, client.node_history(node).await).await
 }
 
-/// Returns the response. The error for an unknown node suggests one that exists.
+/// Adds a spelling suggestion to a node-not-found error.
 pub(super) async fn with_hint<T>(
     client: &Client,
     node: &Name,

@@ -112,7 +112,7 @@ async fn upload(client: &Client, replica: &ReplicaId, from: PathBuf, path: &str)
     finish(replica, ended?)
 }
 
-/// Waits for the end of the replica's side. Returns its exit code and its errors.
+/// Waits for the remote side to exit. Returns its exit code and stderr.
 async fn ended(session: &Session) -> Result<(u8, String), CommandError> {
     let errors = text(session.read("errors").await.map_err(lost)?).await?;
     Ok((session.end().await.map_err(lost)?.code, errors))

@@ -46,7 +46,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ExecArgs) -> Result<u8, Com
         let replica = choose(&client, &arguments.replica).await?;
         execute(&client, &replica, arguments).await
     });
-    // A write to standard output that nobody takes must not keep this process from ending.
+    // A blocked write to stdout must not prevent this process from exiting.
     runtime.shutdown_background();
     done
 }
@@ -68,7 +68,7 @@ async fn execute(client: &Client, replica: &ReplicaId, arguments: &ExecArgs) -> 
     let SessionEnd { code, replica_exited } = match end {
         Ok(end) => end,
         Err(error) => {
-            // A server also closes the session when this user may not have it any more. This request then fails with the reason.
+            // A server also closes the session when the user loses permission. This request then fails with the reason.
             client.members().await?;
             return Err(error);
         }
@@ -79,7 +79,7 @@ async fn execute(client: &Client, replica: &ReplicaId, arguments: &ExecArgs) -> 
     Ok(code)
 }
 
-/// Passes on all streams until the command has ended, and its output is written.
+/// Forwards all streams until the command exits and its output is flushed.
 async fn attach(session: &Session, has_terminal: bool, has_input: bool) -> Result<SessionEnd, CommandError> {
     let input = async {
         if has_input {
@@ -103,7 +103,7 @@ async fn attach(session: &Session, has_terminal: bool, has_input: bool) -> Resul
     }
 }
 
-/// Keeps the size of the command's terminal equal to this one's.
+/// Forwards terminal resizes to the remote TTY.
 async fn forward_resizes(session: &Session) -> CommandError {
     let mut changes = match signal(SignalKind::window_change()) {
         Ok(changes) => changes,
@@ -117,7 +117,7 @@ async fn forward_resizes(session: &Session) -> CommandError {
     std::future::pending().await
 }
 
-/// Returns the exit code when a signal asks this process to end. The terminal must be restored before that.
+/// Waits for a termination signal and returns its exit code, so that the terminal can be restored before exiting.
 async fn stopped() -> u8 {
     let signals =
         [SignalKind::terminate(), SignalKind::hangup(), SignalKind::interrupt()].map(|kind| (kind, signal(kind)));

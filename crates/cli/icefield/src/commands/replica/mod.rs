@@ -1,4 +1,4 @@
-//! Commands that reach into running replicas, through a session with the agent of their node.
+//! Commands that access running replicas, through a session with their node's agent.
 
 pub(crate) mod cp;
 pub(crate) mod exec;

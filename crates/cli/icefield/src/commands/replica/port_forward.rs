@@ -33,7 +33,7 @@ pub(crate) struct PortForwardArgs {
     port: String,
 }
 
-/// The number of attempts to connect, and the pause between them. A replica is replaced in about that time.
+/// The number of connection attempts. With the retry delay, they cover the time to replace a replica.
 const CONNECT_ATTEMPTS: u32 = 10;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The timeout of each attempt. The agent gives up a little earlier.
@@ -72,7 +72,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &PortForwardArgs) -> Result<
     })
 }
 
-/// Passes connections on to a replica.
+/// Forwards connections to a replica.
 struct Forwarder {
     client: Client,
     /// The replica or service, as the user wrote it.
@@ -109,7 +109,7 @@ impl Forwarder {
                     continue;
                 }
             };
-            // A node that has lost its power says nothing.
+            // A node that has lost power never closes the connection.
             let connected = tokio::time::timeout(CONNECT_TIMEOUT, session.connect()).await;
             match connected.unwrap_or_else(|_| Err(SessionError::Refused("timed out connecting to the replica".into()))) {
                 Ok(mut other) => {

@@ -9,12 +9,12 @@ use tokio::sync::mpsc;
 
 use crate::command_error::CommandError;
 
-/// The bytes that are read from standard input at once.
+/// The read buffer size in bytes.
 const CHUNK_SIZE: usize = 32 << 10;
 
 /// Returns standard input as a stream.
 ///
-/// A thread of its own reads it. So a read that nothing answers cannot keep this process from ending.
+/// A dedicated thread reads it, so that a blocked read cannot prevent this process from exiting.
 pub(super) fn standard_input() -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
     read_from(|| io::stdin().lock())
 }
@@ -57,7 +57,7 @@ pub(super) async fn copy<W: io::Write + 'static>(
             let mut to = to();
             to.write_all(&chunk).and_then(|()| to.flush())
         };
-        // While nobody takes the output, this process must still answer the agent's pings.
+        // This process must keep responding to the agent's pings while its output is blocked.
         tokio::task::spawn_blocking(write).await.map_err(io::Error::other)??;
     }
     Ok(())

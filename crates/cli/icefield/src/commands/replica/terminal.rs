@@ -5,7 +5,7 @@ use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetat
 
 use crate::environment::variable;
 
-/// This process's terminal while all keys go to a program elsewhere. Dropping it restores the terminal.
+/// A guard that keeps the terminal in raw mode, and restores it on drop.
 #[derive(Debug)]
 pub(crate) struct RawTerminal {
     terminal: Stdin,
@@ -13,7 +13,7 @@ pub(crate) struct RawTerminal {
 }
 
 impl RawTerminal {
-    /// Passes on every key from now on, also Ctrl-C.
+    /// Enters raw mode, in which Ctrl-C is forwarded too.
     pub(crate) fn enter() -> io::Result<Self> {
         let terminal = io::stdin();
         let before = tcgetattr(&terminal)?;
@@ -39,7 +39,7 @@ pub(super) fn window_size() -> WindowSize {
     }
 }
 
-/// Describes this process's terminal for a program elsewhere.
+/// Describes the local terminal for the remote TTY.
 pub(super) fn describe() -> TerminalRequest {
     let term = variable("TERM").map(|term| term.to_string_lossy().into_owned());
     TerminalRequest { size: window_size(), term }

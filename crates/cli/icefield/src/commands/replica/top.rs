@@ -26,9 +26,9 @@ pub(crate) struct TopArgs {
     json: JsonArgs,
 }
 
-/// The pause between two measurements on a terminal.
+/// The refresh interval on a terminal.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(2);
-/// The pause between two measurements elsewhere, and before the first result.
+/// The sampling interval for the first result, and for non-terminal output.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &TopArgs) -> Result<u8, CommandError> {

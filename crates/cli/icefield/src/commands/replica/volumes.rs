@@ -116,7 +116,7 @@ async fn write(
     let mut size = 0;
     while let Some(chunk) = archive.next().await {
         let chunk = chunk.map_err(lost)?;
-        // While nobody takes the output, the agent gets no sign of life, and lets the replica go on.
+        // While the output is blocked, the agent gets no keepalive, and eventually resumes the replica.
         to.write_all(&chunk)?;
         size += chunk.len() as u64;
     }
@@ -124,7 +124,7 @@ async fn write(
     Ok(size)
 }
 
-/// Waits for the end of the replica's side. Returns its message.
+/// Waits for the remote side to finish, and returns its message.
 async fn ended(session: &Session) -> Result<String, CommandError> {
     let message = text(session.read("errors").await.map_err(lost)?).await?;
     match session.end().await.map_err(lost)?.code {

@@ -43,7 +43,7 @@ impl FromStr for Restarted {
     }
 }
 
-/// The restart of a replica counts as failed once its new process has ended this many times.
+/// A replica's restart fails once its new process has exited this many times.
 const MAX_EXITS: u32 = 3;
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &RestartArgs) -> Result<u8, CommandError> {

@@ -1,4 +1,4 @@
-//! The machines of a cluster, and their programs.
+//! Takes inventory of a cluster's machines and their binaries.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use super::UpgradeArgs;
 use crate::command_error::CommandError;
 use crate::connect;
 
-/// The number of machines that are looked at at a time.
+/// The maximum number of machines inspected concurrently.
 const MAX_PARALLEL_SURVEYS: usize = 32;
 
 /// A machine with a server, a node, or both.
@@ -39,16 +39,16 @@ impl Candidate {
 /// The machines of a cluster, sorted by what an upgrade does to them.
 #[derive(Debug, Default)]
 pub(super) struct Fleet {
-    /// The machines with another program, in the order of their upgrade.
+    /// The machines that need the upgrade, in upgrade order.
     pub(super) due: Vec<Candidate>,
-    /// The number of machines that have the program.
+    /// The number of machines that are already up to date.
     pub(super) current: usize,
     /// The names of the machines that cannot be upgraded, with the reasons.
     pub(super) skipped: Vec<(String, String)>,
 }
 
 impl Fleet {
-    /// Looks at all machines, and changes nothing.
+    /// Inspects all machines without changing them.
     pub(super) fn survey(
         client: &Client,
         runtime: &Runtime,
@@ -123,7 +123,7 @@ impl Fleet {
             |name: &str| arguments.only.is_empty() || arguments.only.iter().any(|only| only.as_str() == name);
         let candidate = |name: &str, host: &str| {
             let target = SshTarget { user: Some(arguments.ssh_user.clone()), host: host.to_owned(), port: None };
-            // Nobody could answer the questions of many connections at once.
+            // SSH must not prompt, because many connections run concurrently.
             let shell = arguments.ssh.shell(target, &["-o", "BatchMode=yes"]);
             Candidate {
                 name: name.to_owned(),
@@ -175,7 +175,7 @@ impl Fleet {
     }
 }
 
-/// Does something with each machine at the same time, and returns the results in their order.
+/// Runs a function on all machines concurrently, and returns the results in order.
 pub(super) fn in_parallel<T: Send>(machines: &[Candidate], work: impl Fn(&Candidate) -> T + Sync) -> Vec<T> {
     std::thread::scope(|scope| {
         let threads: Vec<_> = machines.iter().map(|machine| scope.spawn(|| work(machine))).collect();

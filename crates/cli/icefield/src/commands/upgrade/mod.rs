@@ -1,4 +1,4 @@
-//! The replacement of the program on all machines of a cluster.
+//! Rolling upgrades of the icefield binary across a cluster.
 
 mod fleet;
 mod trial;
@@ -113,14 +113,14 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &UpgradeArgs) -> Result<u8, 
     outcome(done.len())
 }
 
-/// Divides machines into those that are upgraded together. The first one and each server are alone.
+/// Splits machines into batches. The first machine and each server get their own batch.
 fn waves(machines: &[Candidate], parallel: usize) -> Vec<&[Candidate]> {
     let alone = machines.iter().take_while(|machine| machine.server.is_some()).count().max(1).min(machines.len());
     let (alone, together) = machines.split_at(alone);
     alone.chunks(1).chain(together.chunks(parallel)).collect()
 }
 
-/// Takes upgraded machines back, the last one first. Returns a hint for each kind of machine that stays.
+/// Rolls upgraded machines back in reverse order. Returns hints about those that keep the new version.
 fn roll_back(trial: &Trial<'_>, done: &[&Candidate], has_old_server: bool, parallel: usize) -> Vec<String> {
     let (servers, nodes): (Vec<Candidate>, Vec<Candidate>) =
         done.iter().rev().map(|machine| (*machine).clone()).partition(|machine| machine.server.is_some());
@@ -132,7 +132,7 @@ fn roll_back(trial: &Trial<'_>, done: &[&Candidate], has_old_server: bool, paral
                 result.err().map(|reason| format!("{} failed to roll back and needs attention: {reason}", machine.name)),
             );
         }
-        // A second server that does not come back could cost the majority.
+        // A second failed server could lose quorum.
         if !hints.is_empty() && wave[0].server.is_some() {
             hints.push("the remaining servers keep the new version".into());
             break;
@@ -144,7 +144,7 @@ fn roll_back(trial: &Trial<'_>, done: &[&Candidate], has_old_server: bool, paral
     hints
 }
 
-/// Returns the version of a program and the start of its hash. It may be for another kind of CPU, and not run here.
+/// Returns a binary's version and hash prefix. The binary may be for another architecture, and not run here.
 fn version(program: &Program) -> String {
     let output = std::path::absolute(&program.path)
         .and_then(|path| Command::new("timeout").arg("10").arg(path).arg("--version").output());

@@ -1,4 +1,4 @@
-//! The restart of some machines with another program, and the verdict on it.
+//! Restarts a batch of machines with a new binary, and checks their health.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -18,19 +18,19 @@ use crate::command_error::CommandError;
 use crate::paint::style;
 use crate::{connect, output};
 
-/// The pause between two looks at the cluster.
+/// The interval between health checks.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The time that this command has for its own steps, before a machine goes back by itself.
+/// The extra time for this command's own steps, before a machine rolls back automatically.
 const ROLLBACK_MARGIN: Duration = Duration::from_secs(120);
 
-/// The reason why a machine has not come up.
+/// The reason why a machine's upgrade failed.
 #[derive(Debug)]
 pub(super) enum TrialFailure {
     /// A command on it has failed.
     Shell(io::Error),
-    /// The cluster does not see it doing well.
+    /// The cluster reports the machine as unhealthy.
     Unhealthy(&'static str),
-    /// It has not come up, and then has not gone back either.
+    /// Both the upgrade and the rollback failed.
     Stuck(Box<[Self; 2]>),
 }
 
@@ -83,7 +83,7 @@ impl<'a> Trial<'a> {
         }
     }
 
-    /// Returns a view of the cluster that was asked for after `since`; `None` if the cluster does not answer.
+    /// Returns a view of the cluster requested after `since`; `None` if the cluster is unreachable.
     fn poll(&self, since: Instant) -> Option<Arc<ClusterView>> {
         let mut last = self.view.lock();
         if last.as_ref().is_none_or(|(asked, _)| *asked < since) {
@@ -98,7 +98,7 @@ impl<'a> Trial<'a> {
         last.as_ref()?.1.clone()
     }
 
-    /// Upgrades machines at the same time. Each one that fails is taken back.
+    /// Upgrades machines concurrently, and rolls back each one that fails.
     pub(super) fn upgrade(&self, machines: &[Candidate]) -> Result<Vec<Verdict>, CommandError> {
         let limit = self.deadline.duration().saturating_add(self.healthy_for.duration()).saturating_add(ROLLBACK_MARGIN);
         let verdicts = in_parallel(machines, |machine| {
@@ -119,20 +119,20 @@ impl<'a> Trial<'a> {
         Ok(verdicts)
     }
 
-    /// Takes upgraded machines back at the same time.
+    /// Rolls upgraded machines back concurrently.
     pub(super) fn roll_back(&self, machines: &[Candidate]) -> Vec<Verdict> {
         in_parallel(machines, |machine| self.roll_back_one(machine))
     }
 
     fn roll_back_one(&self, machine: &Candidate) -> Verdict {
         self.restart(machine, false, || machine.replacement.roll_back())?;
-        // A closed output must not keep the other machines from going back.
+        // A closed stdout must not abort the other machines' rollback.
         let _ = output::line(&format!("{} {} is rolled back", style("←").yellow(), machine.name));
         Ok(())
     }
 
-    /// Restarts a machine's units by `change`, and waits until they have done well for long enough. If it `is_strict`, the node's
-    /// replicas must stay healthy, too.
+    /// Restarts a machine's units with `change`, and waits until they have been healthy for long enough. With `is_strict`, the node's
+    /// replicas must stay healthy too.
     fn restart(&self, machine: &Candidate, is_strict: bool, change: impl FnOnce() -> io::Result<()>) -> Verdict {
         let mut before = self
             .poll(Instant::now())
@@ -145,7 +145,7 @@ impl<'a> Trial<'a> {
         change().map_err(TrialFailure::Shell)?;
         let processes = || machine.replacement.processes().map_err(TrialFailure::Shell);
         let first = processes()?;
-        // The cluster does not notice a program that ends and is started again within a second.
+        // The cluster does not notice a process that crashes and restarts within a second.
         let check = || match first.is_some() && processes()? == first {
             true => Ok(()),
             false => Err(TrialFailure::Unhealthy("its icefield process exited; see `journalctl -u 'icefield-*'` on that machine")),
@@ -157,7 +157,7 @@ impl<'a> Trial<'a> {
             std::thread::sleep(POLL_INTERVAL);
             match self.poll(since).map_or(Some("the cluster is unreachable"), |view| view.health_problem(machine, &before)) {
                 Some(reason) if began.elapsed() > self.deadline.duration() => return Err(TrialFailure::Unhealthy(reason)),
-                // A broken program is noticed early, so that the old one is back before the node is lost.
+                // Fail fast on a broken binary, so that the old one is restored before the node is marked lost.
                 Some(_) if round % 3 == 0 => check().map(|()| healthy_since = None)?,
                 Some(_) => healthy_since = None,
                 None if healthy_since.get_or_insert_with(Instant::now).elapsed() >= self.healthy_for.duration() => break,
@@ -181,7 +181,7 @@ impl ClusterView {
         self.status.services.iter().flat_map(|service| service.replicas.iter().map(|replica| (&service.name, replica)))
     }
 
-    /// Returns the reason why a machine does not do well; `None` if it does.
+    /// Returns why a machine is unhealthy; `None` if it is healthy.
     fn health_problem(&self, machine: &Candidate, NodeBaseline { started, healthy }: &NodeBaseline) -> Option<&'static str> {
         if let Some(name) = &machine.server
             && !self.servers.servers.iter().any(|server| server.name == *name && server.reachable)

@@ -1,4 +1,4 @@
-//! The clusters that the machines of clouds belong to: Icefield's own, and Kubernetes.
+//! The clusters that cloud machines join: Icefield and Kubernetes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -23,20 +23,20 @@ use crate::{connect, output, render};
 
 /// The most machines that can join before the cluster declares them. Each needs a token of its own, and tokens are limited.
 const MAX_UNDECLARED: usize = 100;
-/// The time that a cloud gets for making the machines of one state, before their tokens expire.
+/// The time allowed for creating one state's machines before their join tokens expire.
 const CREATE_TIMEOUT: Millis = Millis::new(2 * 3_600_000);
-/// The time for which a replica may have no place to go before a drain is given up.
+/// The time that a replica may stay unschedulable before a drain is aborted.
 const STUCK_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The relation of a machine to its cluster.
+/// A machine's cluster membership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum MemberState {
     /// The cluster has no member of this name.
     Absent,
-    /// It is a member that has fallen silent.
+    /// The machine is a member, but unreachable.
     Lost,
     Serving,
-    /// Its cluster cannot be asked.
+    /// The machine's cluster is unreachable.
     Unknown,
 }
 
@@ -80,7 +80,7 @@ impl<'a> Clusters<'a> {
         Ok(nodes.into_iter().map(|node| (node.name.clone(), node)).collect())
     }
 
-    /// Returns the way to a machine's Kubernetes cluster; `None` if there is none.
+    /// Returns a kubectl for a machine's Kubernetes cluster, if one is available.
     fn kubectl(&self, machine: &MachineAddress) -> Option<Kubectl> {
         use icefield_infra::KubernetesRole::Worker;
         let own = self.project.directory.join("kubernetes").join(KubernetesCa::KUBECONFIG);
@@ -94,7 +94,7 @@ impl<'a> Clusters<'a> {
         kubeconfig.map(|kubeconfig| Kubectl { kubeconfig })
     }
 
-    /// Asks the clusters about machines. A Kubernetes that does not answer is no error: it may be among the machines to make.
+    /// Queries the membership of machines. An unreachable Kubernetes is not an error: its control plane may not exist yet.
     pub(super) fn member_states(&self, machines: &[&MachineAddress]) -> Result<MemberStates, CommandError> {
         let has_nodes = machines.iter().any(|machine| machine.role == Role::Node);
         let nodes = if has_nodes { self.nodes(&self.client()?)? } else { BTreeMap::new() };
@@ -228,9 +228,9 @@ impl<'a> Clusters<'a> {
             .try_for_each(|node| Ok(self.runtime.block_on(client.node(node, NodeAction::ForceRemove)).map(drop)?))
     }
 
-    /// Makes the seeds of machines whose names are free. They must have joined within `timeout` after they were made.
+    /// Creates seeds for machines whose names are free. They must join within `timeout` of their creation.
     pub(super) fn seeds(&self, machines: &[&MachineAddress], timeout: Millis) -> Result<Vec<Seed>, CommandError> {
-        // A control plane comes first, because it makes the CA that the seeds of its workers name.
+        // The control plane comes first, because it generates the CA that its workers' seeds pin.
         let pools: BTreeSet<(Role, &Name)> = machines.iter().map(|machine| (machine.role, &machine.pool)).collect();
         let mut seeds = Vec::new();
         for (_, pool) in pools {
@@ -336,7 +336,7 @@ async fn drain(client: &Client, nodes: &[Name], timeout: Millis, force: bool) ->
                 }
                 report => report?,
             };
-            // A silent agent cannot report that everything has stopped.
+            // An unreachable agent cannot report that everything has stopped.
             let is_unreachable = matches!(report.state, NodeState::Lost | NodeState::Joining);
             if report.is_done() || is_unreachable && report.replicas.is_empty() {
                 break;

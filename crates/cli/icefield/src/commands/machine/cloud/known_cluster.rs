@@ -1,6 +1,6 @@
-//! The cluster that the machines of a state were made for.
+//! Records which cluster a Terraform state's machines belong to.
 //!
-//! In any other cluster they are no nodes, so they would look as if they had never joined, and be destroyed without a drain.
+//! Checked against any other cluster, they would appear never to have joined, and be destroyed without a drain.
 
 use std::path::{Path, PathBuf};
 
@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use crate::command_error::CommandError;
 use crate::commands::machine::server_urls;
 
-/// The marks of a cluster. Its CA is rotated and its servers move, but not both between two commands.
+/// Identifies a cluster. Its CA or its server URLs may change between two commands, but not both.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct KnownCluster {
     authority: Fingerprint,
@@ -29,7 +29,7 @@ impl KnownCluster {
         Self::path(directory).exists()
     }
 
-    /// Asks a cluster for its marks. Fails if `directory` remembers another one.
+    /// Identifies the cluster. Fails if `directory` records a different one.
     pub(super) async fn recognise(client: &Client, directory: &Path) -> Result<Self, CommandError> {
         let now = Self { servers: server_urls(client).await?, authority: client.trust().await?.signer };
         let path = Self::path(directory);

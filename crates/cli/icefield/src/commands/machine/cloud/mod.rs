@@ -1,4 +1,4 @@
-//! `icefield machine plan` and `apply`: the machines and other resources of clouds, by OpenTofu or Terraform.
+//! `icefield machine plan` and `apply`: provisions cloud resources with OpenTofu or Terraform.
 //!
 //! A [`survey`] plans every state, and is shown. Then [`steps`] carries it out, and [`clusters`] drains, seeds and awaits the machines
 //! in between. Each step is planned again, and is refused if it would do more than was shown.
@@ -84,7 +84,7 @@ pub(super) struct CloudApplyArgs {
     keys: SshKeyArgs,
 }
 
-/// A file, and the program that makes its resources.
+/// An evaluated file, and the Terraform that provisions its resources.
 struct Project<'a> {
     file: &'a Evaluated,
     layout: Layout<'a>,
@@ -96,7 +96,7 @@ struct Project<'a> {
 impl<'a> Project<'a> {
     fn open(arguments: &CloudArgs, file: &'a Evaluated) -> Result<Self, CommandError> {
         let directory = infrastructure_directory(&file.spec.cluster)?;
-        // A file without any may be there to destroy what an earlier one has made.
+        // A file without cloud resources is valid if it destroys earlier ones.
         if !file.infrastructure.uses_terraform()
             && file.infrastructure.backend.is_none()
             && !directory.join("terraform").exists()
@@ -114,11 +114,11 @@ impl<'a> Project<'a> {
         Ok(Self { file, layout, terraform, directory })
     }
 
-    /// The directory with the user data of the machines that are being made.
+    /// The directory with the user data of machines being created.
     const SEEDS: &'static str = "seeds";
 }
 
-/// Finds the program. Its path is made absolute, because it runs in other directories.
+/// Finds the Terraform executable. The path is absolute, because it runs in other directories.
 fn program(given: Option<&Path>) -> Result<PathBuf, CommandError> {
     let names = given.map_or_else(|| vec![Path::new("tofu"), Path::new("terraform")], |given| vec![given]);
     let path = variable("PATH").unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The order in which a survey is carried out.
+//! Applies a survey, in these steps:
 //!
 //! 1. The machines that go are drained, and leave their cluster.
 //! 2. Terraform does all that needs no further drain. Machines that serve and must be replaced are held as they are meanwhile.
@@ -6,7 +6,7 @@
 //! 4. The held machines are drained, replaced and awaited, a few at a time.
 //! 5. Terraform makes the harmless changes that were held with them.
 //!
-//! No step is recorded anywhere but in Terraform's state and in the clusters, so another run goes on wherever one has ended.
+//! Progress is recorded only in the Terraform state and in the clusters, so an interrupted run can be resumed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder};
@@ -41,7 +41,7 @@ pub(super) struct Steps<'a> {
 enum Turn {
     /// It is destroyed in the first apply.
     Leaves,
-    /// It is made in the first apply, perhaps in the place of one that does not serve.
+    /// It is created in the first apply, possibly replacing one that is not serving.
     Comes,
     /// It is replaced later.
     Waits,
@@ -67,7 +67,7 @@ impl<'a> Steps<'a> {
             .collect()
     }
 
-    /// Refuses what would lose data or machines, before anything is changed.
+    /// Preflight check: rejects plans that would lose data or machines.
     pub(super) fn check(&self) -> Result<(), CommandError> {
         let coming = self.machines(&self.survey.states, Turn::Comes);
         let doubled: Vec<_> = coming.iter().filter(|machine| self.member_state(machine) == MemberState::Serving).collect();
@@ -147,7 +147,7 @@ impl<'a> Steps<'a> {
         if states.iter().any(|one| one.state.is_main()) && !self.project.file.infrastructure.outputs.is_empty() {
             self.clusters.store_outputs(&self.project.terraform.output("secrets")?)?;
         }
-        // While one machine is missing, no further one is given up.
+        // Do not replace more machines while one is still missing.
         if !self.arguments.no_wait || !self.machines(states, Turn::Waits).is_empty() {
             let staying =
                 self.survey.machines().filter(|(_, change)| matches!(change.action, Action::Keep | Action::Update));
@@ -169,7 +169,7 @@ impl<'a> Steps<'a> {
         if waiting.is_empty() { Ok(()) } else { self.apply(one, Machines::Declared, &[], &mut Vec::new()) }
     }
 
-    /// Takes those of the machines out of their clusters that are in one.
+    /// Drains and removes the machines that are cluster members.
     fn retire(&self, machines: &[&MachineAddress]) -> Result<(), CommandError> {
         let members = machines.iter().map(|machine| (*machine, self.member_state(machine)));
         let members: Vec<_> =
@@ -190,7 +190,7 @@ impl<'a> Steps<'a> {
         if one.plan.is_empty() {
             return Ok(());
         }
-        // The parts that are left of an earlier machine are made again too: one of them may hold its seed.
+        // Leftover resources of an earlier machine are recreated too: one of them may hold its old seed.
         let created: BTreeSet<&String> = one
             .plan
             .changes
@@ -255,7 +255,7 @@ impl<'a> Steps<'a> {
     }
 }
 
-/// Prints a step of Terraform. A closed output must not end the command while Terraform works.
+/// Prints Terraform's progress. A closed stdout must not abort the command while Terraform is running.
 fn announce(completed: Completed, made: &mut Vec<MachineAddress>) {
     let word = match completed.action {
         Action::Keep => return,

@@ -17,16 +17,16 @@ pub(super) struct PlannedState {
     pub(super) plan: Plan,
 }
 
-/// The changes that would make the clouds as declared.
+/// The planned changes across all Terraform states.
 pub(super) struct Survey {
-    /// The states in the order of their applies. Those that are given up come before the main one, whose networks they may use.
+    /// The states in apply order. Those being destroyed come before the main one, whose networks they may use.
     pub(super) states: Vec<PlannedState>,
     /// The states that cannot be planned before the main one is applied.
     pub(super) deferred: Vec<State>,
 }
 
 impl Survey {
-    /// Plans all states. The machines and pools in `replace` are made again.
+    /// Plans all states. The machines and pools in `replace` are recreated.
     pub(super) fn take(project: &Project<'_>, replace: &[Name]) -> Result<Self, CommandError> {
         let mut further = project.layout.states();
         let names = |state: &State| machine_names(state).flat_map(|(pool, node)| [pool, node]).collect::<Vec<_>>();
@@ -85,7 +85,7 @@ fn plan_all(
     replace: &[Name],
 ) -> Result<Vec<PlannedState>, CommandError> {
     let Project { layout, terraform, .. } = project;
-    // Terraform's cache of providers is for one process at a time.
+    // Terraform's plugin cache is not safe for concurrent use.
     let installing = Mutex::new(());
     let plan = |(state, shared): &(State, Option<Value>)| {
         let configuration = layout.configuration(state, Machines::Declared);
@@ -97,7 +97,7 @@ fn plan_all(
         let plan = terraform.plan(&state.name, &addresses)?;
         Ok(PlannedState { state: state.clone(), shared: shared.clone(), plan })
     };
-    // Each process has a provider of up to a gigabyte, and asks a cloud that limits its callers.
+    // Each process loads a provider of up to a gigabyte, and cloud APIs are rate limited.
     let threads = std::thread::available_parallelism().map_or(2, |cores| cores.get() + 1).min(4);
     std::thread::scope(|scope| {
         let parts = wanted.chunks(wanted.len().div_ceil(threads).max(1));

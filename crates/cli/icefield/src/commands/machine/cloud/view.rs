@@ -1,4 +1,4 @@
-//! A survey for people and for programs.
+//! Renders a survey as text or JSON.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -14,7 +14,7 @@ use super::survey::{Survey, machine_names};
 use crate::paint::style;
 use crate::render::count;
 
-/// Returns the names of machines, with a range for those whose numbers follow each other: `web-1 to web-40, web-43`.
+/// Formats machine names, collapsing consecutive ones into ranges: `web-1 to web-40, web-43`.
 pub(super) fn names<'a>(nodes: impl IntoIterator<Item = &'a Name>) -> String {
     const MAX_SHOWN: usize = 8;
     let split = |node: &'a Name| node.as_str().rsplit_once('-').and_then(|(pool, at)| Some((pool, at.parse().ok()?)));
@@ -35,7 +35,7 @@ pub(super) fn names<'a>(nodes: impl IntoIterator<Item = &'a Name>) -> String {
     shown.collect::<Vec<_>>().join(", ")
 }
 
-/// Returns the machines that stay, and are no members of their cluster.
+/// Returns the machines that are kept but are not members of their cluster.
 fn strays<'a>(survey: &'a Survey, member_states: &MemberStates) -> Vec<&'a Name> {
     let staying = survey.machines().filter(|(_, change)| matches!(change.action, Action::Keep | Action::Update));
     staying
