@@ -1,4 +1,4 @@
-//! The endpoint's directory. Everything in it can be made again, so it needs no backup.
+//! The endpoint's working directory. It holds only caches and temporary files, so it needs no backup.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read as _};
@@ -12,7 +12,7 @@ use icefield_spec::{StackName, Name, RepositoryName};
 
 use crate::PushError;
 
-/// The time after which a cache that nobody uses is removed.
+/// The time after which an unused cache is evicted.
 const CACHE_TTL: Duration = Duration::from_secs(14 * 24 * 3600);
 
 /// The directories of an endpoint.
@@ -43,8 +43,8 @@ impl Directories {
         self.cache("packs", &repository.to_string())
     }
 
-    /// Returns the directory that the builds of a team keep; `None` stands for the fleet's followed branch. A directory for each
-    /// repository would let failed pushes to ever new names fill the disk.
+    /// Returns a team's build cache directory; `None` selects that of the fleet's GitOps source. It is per team, not per repository, so
+    /// that failed pushes to new names cannot fill the disk.
     ///
     /// # Errors
     /// It cannot be created.
@@ -52,7 +52,7 @@ impl Directories {
         self.cache("builds", team.map_or("", Name::as_str))
     }
 
-    /// Returns the directory with what was fetched for a declaration.
+    /// Returns the fetch cache of a stack's GitOps source.
     pub(crate) fn fetched(&self, stack: Option<&StackName>) -> io::Result<PathBuf> {
         self.cache("fetched", &stack.map(ToString::to_string).unwrap_or_default())
     }

@@ -1,6 +1,6 @@
-//! The real `git`, on a bare repository that lasts for one session.
+//! Runs the `git` CLI on a temporary bare repository, one per session.
 //!
-//! Nothing of a pushed repository becomes configuration here, so it has no hooks and no filters.
+//! Pushed content is never used as git configuration, so it cannot install hooks or filters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -29,7 +29,7 @@ window = 0
 writeReverseIndex = false
 ";
 
-/// A repository's own attributes must not change its files when they are written.
+/// A repository's `.gitattributes` must not alter its files on checkout.
 const ATTRIBUTES: &str = "* -text -ident -filter -working-tree-encoding\n";
 
 /// The checks of `git fsck` that old and harmless repositories fail.
@@ -72,7 +72,7 @@ impl Git {
         fs::write(self.directory.join("packed-refs"), lines.collect::<String>())
     }
 
-    /// Replaces the list of the commits whose parents are missing.
+    /// Replaces the list of shallow commits.
     pub(crate) fn set_shallow(&self, commits: &BTreeSet<CommitId>) -> io::Result<()> {
         let file = self.directory.join("shallow");
         match commits.is_empty() {
@@ -94,7 +94,7 @@ impl Git {
         Ok(())
     }
 
-    /// Returns a command that runs git on this repository, without the settings of this machine and its user.
+    /// Returns a git command for this repository that ignores the system and global git config.
     pub(crate) fn command<A: AsRef<OsStr>>(&self, arguments: impl IntoIterator<Item = A>) -> Command {
         let mut command = Command::new("git");
         command.args(arguments).current_dir(&self.directory).env_clear().env("PATH", &self.search_path);
@@ -131,16 +131,16 @@ impl Git {
         Ok(command.output()?.status.success())
     }
 
-    /// Checks the files of a commit, and writes them into the new directory `to`.
+    /// Validates the tree of a commit, and checks it out into the new directory `to`.
     ///
     /// # Errors
-    /// They are too many or too large, or there are submodules or links that lead out.
+    /// The tree exceeds a limit, or contains submodules or escaping symlinks.
     pub fn check_out(&self, commit: &CommitId, to: &Path) -> Result<(), PushError> {
         tree::check(self, commit)?;
         self.write_files(commit, to)
     }
 
-    /// Writes the files of a commit that has been checked into the new directory `to`.
+    /// Checks out an already validated commit into the new directory `to`.
     pub(crate) fn write_files(&self, commit: &CommitId, to: &Path) -> Result<(), PushError> {
         fs::create_dir(to)?;
         let mut command = self.command(["-c", "core.bare=false", "read-tree", "--reset", "-u", commit.as_str()]);
@@ -152,7 +152,7 @@ impl Git {
 
 /// Runs a command of git with `input`, and returns its output. `what` completes "git cannot".
 pub(crate) fn run(mut command: Command, input: &[u8], what: &'static str) -> Result<String, PushError> {
-    /// The number of git's last lines in an error.
+    /// The number of trailing stderr lines included in an error.
     const STDERR_TAIL_LINES: usize = 5;
     let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();
     let mut child = spawned.map_err(|error| PushError::Git { what, output: format!("cannot start git: {error}") })?;

@@ -1,35 +1,34 @@
-//! Deploys by `git push`, and branches that the cluster follows.
+//! Push-to-deploy and GitOps sync.
 //!
-//! An [`Endpoint`] runs beside a server. It finds out who has connected, and starts a process for each request: a
-//! [`Session`]. The session speaks git's protocol, checks what arrives, and has a [`Deployer`] put each branch in force. The
-//! deployer runs the pusher's code in a [`Sandbox`].
+//! An [`Endpoint`] runs alongside a server. It authenticates clients and spawns a [`Session`] process per request. The session speaks the
+//! git protocol, validates the pack, and has a [`Deployer`] apply each branch. The deployer runs the pushed code in a [`Sandbox`].
 //!
 //! | module | purpose |
 //! |---|---|
-//! | `endpoint/` | SSH, HTTPS, the socket for the system's sshd, and the rounds of followed branches |
-//! | `session` | the process of one request, and its clients of the cluster |
-//! | `wire/` | git's protocol for pushes, and the limits of a pack |
-//! | `receive` | the order of a push: queue, objects, and a deploy and a verdict for each branch |
-//! | `repository` | a repository that the cluster keeps, as packages and a record in its state |
-//! | `git`, `tree` | the real `git` on a temporary repository, and the limits of a commit's files |
-//! | `remote` | fetches from a followed repository, signatures, and commits for review |
-//! | `sandbox/` | bubblewrap, and the limits of a build |
-//! | `propose` | a declaration for a repository that has none |
+//! | `endpoint/` | SSH, HTTPS, the socket for the system sshd, and GitOps sync scheduling |
+//! | `session` | the per-request process and its cluster clients |
+//! | `wire/` | the receive-pack protocol, and pack limits |
+//! | `receive` | the push pipeline: lock, store objects, then deploy and report each branch |
+//! | `repository` | a hosted repository: packages plus a record in the cluster state |
+//! | `git`, `tree` | the `git` CLI on a temporary repository, and tree limits |
+//! | `remote` | GitOps fetches, signature verification, and commits for review |
+//! | `sandbox/` | bubblewrap, and build resource limits |
+//! | `propose` | generates `icefield.star` for a repository that has none |
 //!
-//! No repository on a server's disk is the truth. Each session makes its own from the cluster's record and a cache of packs,
-//! so any server can take any push, and a crash leaves no locks behind.
+//! No on-disk repository is the source of truth. Each session assembles its own from the cluster's record and a pack cache, so any server
+//! can accept any push, and a crash leaves no stale locks.
 //!
 //! # Words
 //!
-//! - **release**: one spec that a team's stack has had, with its commit.
-//! - **environment**: the namespace of a branch other than `main`. It shares the limits of its team's.
+//! - **release**: one applied spec of a team's stack, with its commit.
+//! - **environment**: the namespace of a branch other than `main`. It shares the limits of its team's namespace.
 //!
 //! # Invariants
 //!
-//! - A branch moves only after a majority of the servers has its objects, and after its declaration is in force. If a push ends between
-//!   those two steps, the leader takes its release back (`cluster/src/reconcile/pushes.rs`).
-//! - No program of a pushed repository runs outside of a sandbox, and nothing that comes out of one is trusted: packages and closures are
-//!   checked against their names, and the spec by the servers, like any user's.
+//! - A branch is updated only after a quorum of servers has its objects and its stack is applied. If a push is interrupted between the
+//!   apply and the update, the leader rolls the release back (`cluster/src/reconcile/pushes.rs`).
+//! - Pushed code runs only in a sandbox, and all sandbox output is untrusted: packages and closures are verified against their content
+//!   hashes, and the servers validate the spec like any user's.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods))]
 

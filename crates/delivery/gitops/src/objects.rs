@@ -73,8 +73,7 @@ impl Objects {
         Ok(intact)
     }
 
-    /// Checks the pack that has arrived in the directory `staged`, and adds it. `shallow` are the commits whose parents the
-    /// client lacks. Returns those whose parents the repository now lacks.
+    /// Verifies and indexes the pack in `staged`. `shallow` is the client's set of shallow commits. Returns the repository's new set.
     pub(crate) fn index(&self, staged: &Path, shallow: &BTreeSet<CommitId>) -> Result<BTreeSet<CommitId>, PushError> {
         let git = &self.git;
         let mut all = self.available.shallow.clone();

@@ -1,18 +1,18 @@
-//! Declarations for repositories that have none.
+//! Detects the application type of a repository without `icefield.star`, and generates one.
 
 use icefield_compose::compose::{ProjectEntry, ProjectFiles};
 use icefield_spec::{Name, PushPolicy, RepositoryName};
 
 use crate::PushError;
 
-/// A declaration for a repository without one.
+/// The configuration generated for a repository.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Proposal {
     /// The repository is a flake with NixOS configurations; see [`flake_machine`].
     Flake,
     /// The repository is an application.
     Application {
-        /// The file that shows what kind it is.
+        /// The file from which the application type was detected.
         found: &'static str,
         /// The text of `icefield.star`.
         starlark: String,
@@ -21,7 +21,7 @@ pub enum Proposal {
 
 const COMPOSE: [&str; 4] = ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"];
 
-/// The files that applications start with, each with its command.
+/// Well-known entry points, each with its start command.
 const ENTRY_POINTS: [(&str, &str); 7] = [
     ("manage.py", "python3 manage.py runserver --noreload $ICEFIELD_ADDRESS:$PORT"),
     ("app.py", "python3 app.py"),
@@ -32,14 +32,14 @@ const ENTRY_POINTS: [(&str, &str); 7] = [
     ("app.js", "node app.js"),
 ];
 
-/// The directories with the pages of a static site, each with its first page.
+/// Well-known static site roots, each with its index page.
 const SITES: [(&str, &str); 4] =
     [("public/index.html", "public"), ("dist/index.html", "dist"), ("docs/index.html", "docs"), ("index.html", ".")];
 
-/// Proposes a declaration for the files of a repository. Its team becomes the name of its cluster under `icefield dev`.
+/// Generates a configuration from the files of a repository. The team name becomes the cluster name under `icefield dev`.
 ///
 /// # Errors
-/// Nothing in it says how it runs, or its Compose file or Procfile cannot be read.
+/// The application type cannot be detected, or the Compose file or Procfile is invalid.
 pub fn propose(repository: &RepositoryName, files: &dyn ProjectFiles) -> Result<Proposal, PushError> {
     let name = &repository.team;
     let setup = Setup::of(repository, files);
@@ -66,7 +66,7 @@ pub fn propose(repository: &RepositoryName, files: &dyn ProjectFiles) -> Result<
     if package_json(files).is_some_and(|package| package["scripts"]["start"].is_string()) {
         return application("package.json", setup.service("web", "npm start", ""));
     }
-    // Scripts beside a first page are that page's.
+    // Scripts next to `index.html` are assets of the site, not servers.
     let is_site = has("index.html") && !has("package.json");
     if let Some((found, command)) =
         ENTRY_POINTS.into_iter().find(|(file, _)| has(file) && !(is_site && file.ends_with(".js")))
@@ -83,7 +83,7 @@ pub fn propose(repository: &RepositoryName, files: &dyn ProjectFiles) -> Result<
     }
 }
 
-/// Returns the declaration that runs the NixOS configuration `configuration` of a repository's flake as the service `name`.
+/// Returns Starlark that runs the NixOS configuration `configuration` of a repository's flake as the service `name`.
 pub fn flake_machine(name: &Name, configuration: &str, policy: &PushPolicy) -> String {
     let entries = |value: &dyn Fn(u16) -> String| {
         let entries =
@@ -113,7 +113,7 @@ fn package_json(files: &dyn ProjectFiles) -> Option<serde_json::Value> {
     serde_json::from_str(&files.read("package.json")?).ok()
 }
 
-/// Returns the command for a Python application that needs a server around it, and that server if it must be installed.
+/// Returns the command for a WSGI or ASGI application, and the server to install for it, if any.
 fn python_server(file: &str, files: &dyn ProjectFiles) -> Option<(String, Option<&'static str>)> {
     let module = file.strip_suffix(".py")?;
     let text = files.read(file)?;
@@ -194,9 +194,9 @@ fn procfile(text: &str, setup: &Setup<'_>) -> Result<String, PushError> {
 
 /// The parts that all processes of an application share.
 struct Setup<'a> {
-    /// The name of a team's further repository.
+    /// The service name prefix, for a team's additional repositories.
     prefix: Option<&'a Name>,
-    /// The commands that install the libraries when a replica starts.
+    /// The commands that install dependencies at replica startup.
     steps: Vec<String>,
 }
 
@@ -243,7 +243,7 @@ impl<'a> Setup<'a> {
         }
     }
 
-    /// Returns the arguments of a service or job that runs a line of the shell.
+    /// Returns the arguments of a service or job that runs a shell command.
     fn run(&self, command: &str) -> String {
         // A package is read-only, so libraries are installed into a copy.
         let copy: &[&str] = if self.steps.is_empty() { &[] } else { &["cp -R \"$PACKAGE\"/. .", "chmod -R u+w ."] };

@@ -1,4 +1,4 @@
-//! A push from its first byte to its verdicts, and a fetch.
+//! Serves `git push` (receive-pack) and `git fetch` (upload-pack).
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -28,7 +28,7 @@ pub struct PushOptions {
     pub dry_run: bool,
     /// True to move the branch without waiting for the rollout.
     pub no_wait: bool,
-    /// True to agree to what would otherwise wait for a person.
+    /// True to approve changes that would otherwise need manual confirmation.
     pub confirm: bool,
     /// The changes of the branch's variables; `None` removes one.
     pub variables: BTreeMap<String, Option<String>>,
@@ -74,9 +74,9 @@ pub struct Deploy<'a> {
     pub progress: &'a Progress,
 }
 
-/// The part of a session that knows stacks.
+/// Builds and applies stacks on behalf of a session.
 pub trait Deployer {
-    /// Returns the most bytes that the user may store.
+    /// Returns the user's storage quota.
     ///
     /// # Errors
     /// The cluster does not answer.
@@ -85,17 +85,17 @@ pub trait Deployer {
     /// Sends a package in [`Session::packages`] to a majority of the servers.
     ///
     /// # Errors
-    /// They do not get it.
+    /// The upload fails.
     fn send(&self, package: &StorePath) -> Result<(), PushError>;
 
-    /// Builds a branch, puts it in force and waits until it is healthy.
+    /// Builds a branch, applies it, and waits until it is healthy.
     ///
     /// # Errors
-    /// The reason in a few words. The details have been shown, and the branch's stack is as before.
+    /// Returns a short reason. The details have already been shown, and the stack is unchanged.
     fn deploy(&self, deploy: &Deploy<'_>) -> Result<(), PushError>;
 }
 
-/// Answers a request of git on standard input and output. Returns the exit code.
+/// Serves a git request on stdin and stdout. Returns the exit code.
 pub fn serve_git(session: &Session, request: &GitRequest, deployer: &dyn Deployer) -> u8 {
     let answered = request.repository().and_then(|name| match request.service {
         GitService::Receive => receive(session, request, &name, deployer).map(|()| 0),
@@ -114,13 +114,13 @@ fn write(bytes: &[u8]) -> io::Result<()> {
     output.write_all(bytes).and_then(|()| output.flush())
 }
 
-/// Returns the line before the list of branches by HTTP.
+/// Returns the service announcement that precedes the ref advertisement over HTTP.
 fn service_line(request: &GitRequest) -> Vec<u8> {
     [&packet(format!("# service={}\n", request.service.name())), FLUSH].concat()
 }
 
 fn upload(session: &Session, request: &GitRequest, name: &RepositoryName) -> Result<u8, PushError> {
-    /// The most bytes of a client's wishes after decompression.
+    /// The maximum decompressed size of a fetch request, in bytes.
     const MAX_FETCH_REQUEST_SIZE: u64 = 16 << 20;
     let record = read_record(session, name)?;
     if record.branches.is_empty() {
@@ -146,7 +146,7 @@ fn upload(session: &Session, request: &GitRequest, name: &RepositoryName) -> Res
     }
     let mut child = command.arg(git.directory()).spawn()?;
     if let Some(mut wishes) = child.stdin.take() {
-        // Git reports a request that breaks off.
+        // Git itself reports a truncated request.
         let _ = io::copy(&mut GzDecoder::new(io::stdin().lock()).take(MAX_FETCH_REQUEST_SIZE), &mut wishes);
     }
     Ok(u8::from(!child.wait()?.success()))
@@ -201,7 +201,7 @@ fn stage(session: &Session, input: &mut dyn BufRead, deployer: &dyn Deployer) ->
     Ok((objects > 0).then_some(directory))
 }
 
-/// Shows an error in full, and returns the verdict with its first line.
+/// Prints the full error, and returns a rejection with its first line.
 fn reject(progress: &Progress, error: &PushError) -> RefStatus {
     let text = error.to_string();
     for (number, line) in text.lines().enumerate() {
@@ -220,7 +220,7 @@ struct Push<'a> {
 }
 
 impl Push<'_> {
-    /// Returns the verdict for each update. An error concerns all of them.
+    /// Returns the status of each ref update. An error fails all of them.
     fn run(&self, request: &UpdateRequest, staged: Option<&Path>) -> Result<Vec<RefStatus>, PushError> {
         let waiting = |ahead| self.progress.say(&format!("… waiting for other pushes to {}: {ahead} ahead", self.name));
         let mut locked = LockedRepository::enter(self.session, self.name, waiting)?;
@@ -249,7 +249,7 @@ impl Push<'_> {
         Ok(request.updates.iter().zip(checked).map(verdict).collect())
     }
 
-    /// Checks an update without running anything of it. Returns its branch.
+    /// Validates a ref update without running any pushed code. Returns its branch.
     fn check(&self, locked: &LockedRepository<'_>, objects: &Objects, update: &RefUpdate) -> Result<BranchName, PushError> {
         let branch = update.branch()?;
         let current = locked.record.branches.get(&branch);
@@ -258,13 +258,13 @@ impl Push<'_> {
             return Err(PushError::refused("the branch was updated by another push; fetch first"));
         }
         let Some(commit) = &update.to else {
-            // Otherwise the name of a branch that never existed could remove a stack.
+            // Otherwise deleting a branch that never existed could remove a stack.
             return if current.is_some() { Ok(branch) } else { Err(PushError::refused("branch not found")) };
         };
         if objects.intact_commits([commit])?.is_empty() {
             return Err(PushError::refused("a branch must point to a commit"));
         }
-        // Git refuses a push that is no fast-forward only if it can see the branch.
+        // Git rejects a non-fast-forward push only if the branch was advertised to it.
         if let Some(current) = current
             && is_lost
             && !self.options.confirm

@@ -1,4 +1,4 @@
-//! A followed repository. Everything that talks to it runs in a sandbox, because its URL and its server are a stranger's.
+//! The remote repository of a GitOps source. All access is sandboxed, because its URL and server are untrusted.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -13,8 +13,8 @@ use parking_lot::Mutex;
 use crate::git::{IGNORED_FSCK_CHECKS, run};
 use crate::{Git, PushError, Sandbox, SandboxSettings, Session};
 
-/// The start of each script. Its input is the login, and `$1` the URL. No code of the repository runs in this sandbox, and it
-/// has a directory of its own.
+/// The prelude of every script. It reads the credentials from stdin; `$1` is the URL. This sandbox runs no repository code and has its own
+/// directory.
 const AUTH_PRELUDE: &str = r#"set -e
 (umask 077; cat > /tmp/login)
 export GIT_DIR=/work/repository GIT_TERMINAL_PROMPT=0 GIT_ALLOW_PROTOCOL=https:http:git:ssh
@@ -29,7 +29,7 @@ remote() {
 }
 "#;
 
-/// Prints the first of the commits in `$2` that no signer has signed, or else `signed`. Its input has the signers' keys.
+/// Prints the first commit in `$2` that no allowed signer has signed, or else `signed`. Reads the signers' keys from stdin.
 const VERIFY: &str = r#"set -e
 export GIT_DIR=/work/repository GIT_NO_REPLACE_OBJECTS=1 GNUPGHOME=/tmp/keys
 mkdir -m 700 "$GNUPGHOME"
@@ -44,10 +44,10 @@ done
 echo signed
 "#;
 
-/// The most new commits whose signatures are checked in one round.
+/// The maximum number of new commits whose signatures are verified in one sync.
 const MAX_VERIFIED_COMMITS: usize = 1_000;
 
-/// The repository that a stack follows.
+/// The remote repository that a stack syncs from.
 #[derive(Debug)]
 pub struct Remote<'a> {
     session: &'a Session,
@@ -62,7 +62,7 @@ pub struct Remote<'a> {
 }
 
 impl<'a> Remote<'a> {
-    /// Prepares the work with the repository that `stack` follows.
+    /// Sets up access to the remote repository of a stack.
     ///
     /// # Errors
     /// A directory cannot be created.
@@ -142,7 +142,7 @@ impl<'a> Remote<'a> {
     /// signers.
     ///
     /// # Errors
-    /// A commit is not signed, or `commit` does not come after `applied`: then an old signed commit could be played again.
+    /// A commit is unsigned, or `commit` is not a descendant of `applied`, which would allow replaying an old signed commit.
     pub fn check_signatures(&self, applied: Option<&CommitId>, commit: &CommitId) -> Result<(), PushError> {
         if self.source.signers.is_empty() || applied == Some(commit) {
             return Ok(());
@@ -184,11 +184,10 @@ impl<'a> Remote<'a> {
         }
     }
 
-    /// Pushes a commit after `parent` with these files to `branch`, in the place of what was there. The same changes give the
-    /// same commit. Returns the commit.
+    /// Commits these files on top of `parent` and force-pushes the result to `branch`. Returns the commit, which is deterministic.
     ///
     /// # Errors
-    /// Git fails, or the login may not write.
+    /// Git fails, or the credentials lack write access.
     pub fn propose(
         &self,
         parent: &CommitId,

@@ -1,5 +1,5 @@
-//! A repository that the cluster keeps. Its branches are in the replicated state, and its objects in packages, which a majority
-//! of the servers has before a branch names them.
+//! A repository hosted by the cluster. Its branches live in the replicated state. Its objects are stored as packages, which reach a quorum
+//! of servers before any branch points to them.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -18,15 +18,15 @@ use crate::git::run;
 use crate::objects::{Objects, move_into_cache};
 use crate::{Lease, PushError, Session};
 
-/// The number of packs from which on they are made one.
+/// The number of packs at which the repository is repacked into one.
 const REPACK_THRESHOLD: usize = 32;
-/// The most commits of a repository whose parents are missing.
+/// The maximum number of shallow commits in a repository.
 const MAX_SHALLOW_COMMITS: usize = 1_000;
 
 /// Sends a package of the session to a majority of the servers.
 pub(crate) type SendPackage<'a> = &'a dyn Fn(&StorePath) -> Result<(), PushError>;
 
-/// Returns the stack of a branch: that of production for `main`, and `shop@feature-x` for `feature/X`.
+/// Returns the stack of a branch: the production stack for `main`, and `shop@feature-x` for `feature/X`.
 ///
 /// # Errors
 /// The name of its namespace would be too long.
@@ -38,7 +38,7 @@ pub fn stack_of(repository: &RepositoryName, branch: &BranchName) -> Result<Stac
     name.map_err(|error| PushError::refused(format!("the branch's name is too long for a namespace: {error}")))
 }
 
-/// A repository of the cluster while this session is the first in its queue. Dropping it lets the next one go on.
+/// A hosted repository that this session has locked. Dropping it passes the lock to the next session in the queue.
 #[derive(Debug)]
 pub struct LockedRepository<'a> {
     session: &'a Session,
@@ -49,12 +49,12 @@ pub struct LockedRepository<'a> {
 }
 
 impl<'a> LockedRepository<'a> {
-    /// Waits for the turn. `on_wait` gets the number of pushes ahead whenever that changes.
+    /// Acquires the repository lock. Calls `on_wait` with the number of pushes ahead whenever it changes.
     ///
     /// # Errors
     /// The cluster refuses, or the session is stopped meanwhile.
     pub fn enter(session: &'a Session, name: &RepositoryName, on_wait: impl Fn(usize)) -> Result<Self, PushError> {
-        // JSON has no larger whole numbers for some readers.
+        // Use 53 bits, because some JSON parsers cannot represent larger integers.
         let turn = u64::from_le_bytes(random()?) >> 11;
         let change = RepositoryChange { turn, step: RepositoryStep::Enter };
         let record = session.wait(session.client.call(ChangeRepository, [name], &change))?;
@@ -70,7 +70,7 @@ impl<'a> LockedRepository<'a> {
         let mut told = 0;
         loop {
             match locked.record.queue.iter().position(|waiting| waiting.id == turn) {
-                // The leader first settles a push that was interrupted.
+                // Wait for the leader to resolve any interrupted push first.
                 Some(0) if locked.record.trial.is_none() => return Ok(locked),
                 Some(ahead) if !session.stop.load(Ordering::Relaxed) => {
                     if std::mem::replace(&mut told, ahead) != ahead {
@@ -84,21 +84,21 @@ impl<'a> LockedRepository<'a> {
         }
     }
 
-    /// Returns the lease on the turn.
+    /// Returns the lease on the repository lock.
     pub const fn lease(&self) -> &Lease {
         &self.lease
     }
 
-    /// Returns the branch whose stack is `name`, with its commit.
+    /// Returns the branch that deploys the stack `name`, with its commit.
     pub fn branch_of(&self, name: &StackName) -> Option<(&BranchName, &CommitId)> {
         self.record.branches.iter().find(|(branch, _)| stack_of(&self.name, branch).is_ok_and(|own| own == *name))
     }
 
-    /// Announces that the stack of a branch is about to become that of the commit `to`, or to be removed. If the branch is not
-    /// moved in this turn, the leader settles it.
+    /// Records the intent to deploy commit `to` to a branch's stack, or to remove the stack. If the lock is released before the branch is
+    /// updated, the leader resolves the pending deploy.
     ///
     /// # Errors
-    /// The turn is lost, or the cluster does not answer.
+    /// The lock was lost, or the cluster is unreachable.
     pub fn begin_trial(&mut self, branch: &BranchName, to: Option<&CommitId>) -> Result<(), PushError> {
         let environment = stack_of(&self.name, branch)?.branch;
         Ok(self.change(RepositoryStep::Try { branch: branch.clone(), environment, to: to.cloned() })?)
@@ -107,7 +107,7 @@ impl<'a> LockedRepository<'a> {
     /// Moves or deletes a branch.
     ///
     /// # Errors
-    /// The turn is lost, or the cluster does not answer.
+    /// The lock was lost, or the cluster is unreachable.
     pub fn move_branch(&mut self, branch: &BranchName, to: Option<&CommitId>) -> Result<(), PushError> {
         Ok(self.change(RepositoryStep::Move { branch: branch.clone(), to: to.cloned() })?)
     }
@@ -137,8 +137,8 @@ impl<'a> LockedRepository<'a> {
         Objects::fetch(self.session, &self.name, &self.record)
     }
 
-    /// Gives the pack in `staged` to the cluster. If there are many packs or lost ones, or the user's quota is used up, it stores
-    /// one pack with what the branches, their past releases and `new` need instead.
+    /// Uploads the pack in `staged` to the cluster. If there are too many packs, some are lost, or the user's quota is exhausted, it
+    /// instead repacks everything reachable from the branches, their past releases and `new`.
     pub(crate) fn store(
         &mut self,
         objects: &Objects,
@@ -191,9 +191,9 @@ impl<'a> LockedRepository<'a> {
 
 impl Drop for LockedRepository<'_> {
     fn drop(&mut self) {
-        // Otherwise the lease ends by itself.
+        // If this fails, the lease simply expires.
         let _ = self.change(RepositoryStep::Leave);
-        // A repository that has not come about counts towards no quota.
+        // A repository that was never created counts against no quota.
         if self.record == Repository::default()
             && let Ok(cache) = self.session.directories.packs(&self.name)
         {

@@ -1,4 +1,4 @@
-//! The process that answers one request, with the rights of the user who has sent it.
+//! The process that serves one request, with the permissions of the requesting user.
 
 use std::ffi::OsString;
 use std::io;
@@ -17,10 +17,10 @@ use tokio::task::JoinHandle;
 
 use crate::{Directories, Git, PushError};
 
-/// The order that an endpoint leaves in the directory of a session.
+/// The request that an endpoint passes to a session, as a file in the session directory.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Ticket {
-    /// The user; `None` for the developer of a cluster without users, and for a round, whose user is in the cluster's state.
+    /// The user; `None` for the developer of a cluster without users, and for a GitOps sync, whose user is in the cluster state.
     pub user: Option<GitUser>,
     /// The request.
     pub task: Task,
@@ -36,13 +36,13 @@ impl Ticket {
 pub enum Task {
     /// A push or a fetch.
     Git(GitRequest),
-    /// Any other command by SSH, as words.
+    /// Any other SSH command, split into arguments.
     Command(Vec<String>),
-    /// A round of a followed branch, which the endpoint has claimed.
+    /// A GitOps sync that the endpoint has claimed.
     Round {
-        /// The declaration; `None` for the fleet's.
+        /// The stack; `None` for the fleet's.
         stack: Option<StackName>,
-        /// The id of the turn.
+        /// The ID of the claim.
         turn: u64,
     },
 }
@@ -69,14 +69,14 @@ pub enum GitService {
     Upload,
 }
 
-/// The part of an exchange that one request has.
+/// The protocol phase that a request covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GitPhase {
-    /// All of it, as by SSH.
+    /// The entire exchange, as over SSH.
     Whole,
-    /// The list of branches, which is the first request by HTTP.
+    /// The ref advertisement, which is the first HTTP request.
     Advertise,
-    /// The rest, by HTTP.
+    /// The stateless RPC that follows it over HTTP.
     Rpc {
         /// True if the request's body is compressed.
         gzip: bool,
@@ -129,7 +129,7 @@ pub struct Connections {
 }
 
 impl Connections {
-    /// Returns a client with the rights of `user`; without one, with those of the server.
+    /// Returns a client that impersonates `user`, or acts as the server if there is none.
     pub fn client(&self, user: Option<&Name>) -> Client {
         let client = Client::over(self.http.clone(), self.servers.clone());
         match user {
@@ -139,10 +139,10 @@ impl Connections {
     }
 }
 
-/// Everything that the process of one request has.
+/// The state of the process that serves one request.
 #[derive(Debug)]
 pub struct Session {
-    /// The order.
+    /// The request and its user.
     pub ticket: Ticket,
     /// The connections to the cluster.
     pub connections: Connections,
@@ -150,7 +150,7 @@ pub struct Session {
     pub client: Client,
     /// The endpoint's directories.
     pub directories: Directories,
-    /// Set when the work is to end: the client has gone, or a lease is lost.
+    /// The cancellation flag, set when the client disconnects or a lease is lost.
     pub stop: Arc<AtomicBool>,
     /// The temporary directory, which the endpoint removes afterwards.
     directory: PathBuf,
@@ -187,12 +187,12 @@ impl Session {
         })
     }
 
-    /// Waits for a request to the cluster.
+    /// Blocks on a request to the cluster.
     pub fn wait<T>(&self, request: impl Future<Output = T>) -> T {
         self.runtime.block_on(request)
     }
 
-    /// Returns a path in the session's temporary directory that nothing has yet.
+    /// Returns an unused path in the session's temporary directory.
     pub fn new_path(&self, kind: &str) -> PathBuf {
         let paths = (0..).map(|number| self.directory.join(format!("{kind}-{number}")));
         paths.into_iter().find(|path| path.symlink_metadata().is_err()).unwrap_or_default()
@@ -212,7 +212,7 @@ impl Session {
         self.ticket.user.as_ref().is_none_or(|user| user.namespaces.is_empty() || user.namespaces.contains(team))
     }
 
-    /// Calls `then` on another thread when nobody reads standard output any more.
+    /// Calls `then` on another thread once the reader of stdout hangs up.
     pub fn on_hang_up(then: impl FnOnce() + Send + 'static) {
         std::thread::spawn(move || {
             let output = io::stdout();
@@ -256,7 +256,7 @@ pub struct Lease {
 }
 
 impl Lease {
-    /// Returns true if somebody else may have the turn by now.
+    /// Returns true if the lease may have expired and passed to another session.
     pub fn is_lost(&self) -> bool {
         self.is_lost.load(Ordering::Relaxed)
     }

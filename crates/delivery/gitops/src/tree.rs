@@ -1,7 +1,7 @@
-//! The limits of a commit's files, which are checked before any is written.
+//! Limits on a commit's tree, enforced before checkout.
 //!
-//! Ten directories that each contain the next one ten times are 832 bytes in a pack, and 10^10 files on a disk. So each directory is
-//! read once, and its count is reused.
+//! This defends against git bombs: ten trees that each contain the next one ten times take 832 bytes in a pack, but expand to 10^10 files.
+//! Each tree is therefore read once, and its count memoized.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -15,19 +15,19 @@ use crate::{Git, PushError};
 
 /// The most files and directories.
 const MAX_ENTRIES: u64 = 200_000;
-/// The most bytes in all files.
+/// The maximum total size of all files, in bytes.
 const MAX_TOTAL_SIZE: u64 = 1 << 30;
-/// The most bytes in all paths.
+/// The maximum total length of all paths, in bytes.
 const MAX_PATH_BYTES: u64 = 32 << 20;
-/// The most directories within each other.
+/// The maximum directory depth.
 const MAX_DEPTH: usize = 64;
-/// The most links that Linux follows in one path, and the longest target of one.
+/// Linux's limits on the symlinks followed in one path, and on the length of a target.
 const MAX_SYMLINK_HOPS: usize = 40;
 const MAX_TARGET_LEN: u64 = 1_024;
 /// The most links.
 const MAX_SYMLINKS: usize = 10_000;
 
-/// Refuses a commit whose files must not be written to a server's disk.
+/// Rejects a commit that is unsafe to check out on a server.
 pub(crate) fn check(git: &Git, commit: &CommitId) -> Result<(), PushError> {
     let mut objects = ObjectReader::start(git)?;
     count(&mut objects, &format!("{commit}^{{tree}}"), 0, &mut HashMap::new())?;
@@ -64,7 +64,7 @@ pub(crate) fn check(git: &Git, commit: &CommitId) -> Result<(), PushError> {
     }
 }
 
-/// The contents of a directory, with all directories in it.
+/// The recursive totals of a tree.
 #[derive(Debug, Clone, Copy, Default)]
 struct TreeStats {
     entries: u64,
@@ -73,7 +73,7 @@ struct TreeStats {
     depth: usize,
 }
 
-/// Returns the extent of the directory `id`, which is `above` directories deep.
+/// Returns the totals of the tree `id`, which is at depth `above`.
 fn count(
     objects: &mut ObjectReader,
     id: &str,
@@ -117,7 +117,7 @@ fn count(
     Ok(extent)
 }
 
-/// True if Linux would leave the repository while it resolves `path`. A loop of links leads nowhere.
+/// True if resolving `path` the way Linux does would escape the repository. A symlink loop does not.
 fn escapes_root(path: &str, links: &BTreeMap<&str, String>) -> bool {
     let mut left: VecDeque<&str> = path.split('/').collect();
     let mut at = String::new();
@@ -150,7 +150,7 @@ fn corrupt() -> PushError {
     PushError::refused("an object of the commit is missing or corrupt")
 }
 
-/// A `git cat-file --batch` that answers one question after the other.
+/// A long-running `git cat-file --batch` process.
 struct ObjectReader {
     child: Child,
     requests: ChildStdin,
@@ -187,7 +187,7 @@ impl ObjectReader {
 
 impl Drop for ObjectReader {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // It may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

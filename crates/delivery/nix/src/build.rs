@@ -11,22 +11,22 @@ use crate::target::Target;
 use crate::warnings::Warnings;
 use crate::{BuildCache, Built, Closure, Nix, NixError};
 
-/// Builds targets, several at a time.
+/// Builds targets in parallel.
 #[derive(Debug)]
 pub struct Builder<'a> {
     /// The Nix that builds.
     pub nix: &'a Nix,
-    /// The record of earlier builds.
+    /// The cache of earlier build results.
     pub cache: &'a BuildCache,
     /// The number of targets that are built at the same time.
     pub jobs: usize,
-    /// The longest time that one build may take.
+    /// The timeout of one build.
     pub timeout: Duration,
-    /// The machines that build, in the syntax of `nix --builders`. If the list is empty, this machine builds.
+    /// Remote builders, in the syntax of `nix --builders`. If empty, builds run locally.
     pub builders: Vec<String>,
     /// True to build nothing. The results are then derivations, with empty closures.
     pub evaluate_only: bool,
-    /// A flag that makes the builder stop when it is set.
+    /// The cancellation flag.
     pub stop: &'a AtomicBool,
 }
 

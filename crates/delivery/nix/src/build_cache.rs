@@ -21,13 +21,13 @@ pub struct Built {
     pub system: String,
     /// The store path of the result.
     pub path: StorePath,
-    /// Everything that the result needs at runtime.
+    /// The runtime closure of the result.
     pub closure: Closure,
     /// The warnings of its evaluation.
     pub warnings: Vec<String>,
 }
 
-/// The record of earlier builds, by the hash of all their inputs.
+/// A cache of build results, keyed by the hash of all inputs.
 ///
 /// ```text
 /// memo/<key>.json        the result
@@ -41,7 +41,7 @@ pub struct BuildCache {
 }
 
 impl BuildCache {
-    /// Creates a record in `directory`.
+    /// Creates a cache in `directory`.
     pub fn new(directory: impl Into<PathBuf>) -> Self {
         Self { directory: directory.into() }
     }
@@ -87,7 +87,7 @@ impl BuildCache {
         self.directory.join("logs").join(format!("{}-{}.log", target.name.file_name(), target.key.short()))
     }
 
-    /// Returns the path of the link that protects the result of `target` from garbage collection.
+    /// Returns the path of the GC root for the result of `target`.
     pub(crate) fn gc_root(&self, target: &Target) -> Result<PathBuf, NixError> {
         let root = std::path::absolute(self.directory.join("roots").join(&target.root));
         let root = root.map_err(NixError::file("find", &self.directory))?;

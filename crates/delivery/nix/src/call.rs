@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::NixError;
 use crate::confinement::Confinement;
 
-/// A run of a program, which answers on standard output and reports progress on standard error.
+/// A subprocess invocation that returns its result on stdout and reports progress on stderr.
 pub(crate) struct Call<'a> {
     command: Command,
     what: String,
@@ -25,17 +25,17 @@ pub(crate) struct Call<'a> {
     confinement: Option<Confinement>,
 }
 
-/// The number of last lines that are shown after a failure.
+/// The number of trailing stderr lines shown after a failure.
 const STDERR_TAIL_LINES: usize = 25;
 /// The longest line that is kept whole, in bytes.
 const MAX_LINE: u64 = 64 << 10;
-/// The longest answer, in bytes.
+/// The maximum size of stdout, in bytes.
 const MAX_STDOUT: u64 = 64 << 20;
 /// The most bytes in a log.
 const MAX_LOG: u64 = 128 << 20;
 /// The interval for checking whether the program must be stopped.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The time that the program has to end after SIGTERM.
+/// The grace period after SIGTERM.
 const STOP_GRACE: Duration = Duration::from_secs(3);
 /// The default timeout, for programs that only have to wait for the network.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(600);
@@ -77,13 +77,13 @@ impl<'a> Call<'a> {
         self
     }
 
-    /// Hides all files from the program that `confinement` does not name, and limits its memory.
+    /// Restricts the file access and memory of the process to `confinement`.
     pub(crate) fn confined(mut self, confinement: Option<Confinement>) -> Self {
         self.confinement = confinement;
         self
     }
 
-    /// Runs the program to its end, and returns its response.
+    /// Runs the process to completion, and returns its stdout.
     pub(crate) fn run(mut self) -> Result<String, NixError> {
         let program = self.command.get_program().to_string_lossy().into_owned();
         let mut command = std::mem::replace(&mut self.command, Command::new(&program));
@@ -120,7 +120,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// Takes the program's output until it has ended, or must be stopped.
+    /// Collects output until the process exits or must be killed.
     fn supervise(&self, child: &mut Child, transcript: &mut StderrLog) -> std::io::Result<Outcome> {
         let outputs = read_outputs(child);
         let start = Instant::now();
@@ -128,7 +128,7 @@ impl<'a> Call<'a> {
         let mut next_check = start;
         loop {
             match outputs.recv_timeout(POLL_INTERVAL) {
-                // Nix's garbage collector says so if it cannot read `/proc`, and does without.
+                // Nix's garbage collector prints this harmless warning when it cannot read `/proc`.
                 Ok(Output::Line(line))
                     if self.confinement.is_some() && line.starts_with("GC Warning: pthread_getattr_np") => {}
                 Ok(Output::Line(line)) => {
@@ -154,7 +154,7 @@ impl<'a> Call<'a> {
             {
                 next_check = Instant::now() + POLL_INTERVAL;
                 if memory_of(child) > confinement.memory {
-                    // Within the grace time it could take gigabytes more.
+                    // Skip the grace period, in which it could allocate gigabytes more.
                     child.kill()?;
                     return Ok(Outcome::OutOfMemory(confinement.memory));
                 }
@@ -165,15 +165,15 @@ impl<'a> Call<'a> {
 
 /// The reason why a call no longer waits for output.
 enum Outcome {
-    /// The program has ended, with this response.
+    /// The process exited with this status and stdout.
     Finished(ExitStatus, String),
-    /// The caller wants the program to stop.
+    /// The caller cancelled the call.
     Stopped,
-    /// The program did not end in time.
+    /// The process timed out.
     TimedOut,
-    /// The program's response is longer than [`MAX_STDOUT`].
+    /// Stdout exceeded [`MAX_STDOUT`].
     OutputTooLarge,
-    /// The program has taken more memory than this limit.
+    /// The process exceeded this memory limit.
     OutOfMemory(Bytes),
 }
 
@@ -183,11 +183,11 @@ enum Output {
     Line(String),
     /// All of standard output.
     Stdout(String),
-    /// Standard output goes on beyond [`MAX_STDOUT`].
+    /// Stdout exceeded [`MAX_STDOUT`].
     OutputTooLarge,
 }
 
-/// Reads both outputs of a program on threads. The channel is closed when both have ended. While it is full, the program waits.
+/// Reads stdout and stderr on threads. The channel closes once both reach EOF, and applies backpressure while it is full.
 fn read_outputs(child: &mut Child) -> Receiver<Output> {
     let (sender, outputs) = sync_channel(64);
     if let Some(stdout) = child.stdout.take() {
@@ -218,7 +218,7 @@ fn read_outputs(child: &mut Child) -> Receiver<Output> {
     outputs
 }
 
-/// The lines that a program has written to standard error: the last ones in memory, and the first [`MAX_LOG`] bytes in a file.
+/// Captured stderr: the last lines in memory, and the first [`MAX_LOG`] bytes in a log file.
 struct StderrLog {
     last: VecDeque<String>,
     log: Option<File>,
@@ -260,14 +260,14 @@ fn create(path: &Path) -> Result<File, NixError> {
     File::options().create(true).append(true).open(path).map_err(NixError::file("create", path))
 }
 
-/// Returns the memory that a process has allocated and used, swapped or not.
+/// Returns the memory usage of a process, including swap.
 fn memory_of(child: &Child) -> Bytes {
     let status = Process::new(child.id().cast_signed()).and_then(|process| process.status());
     let kibibytes = status.map_or(0, |status| status.rssanon.unwrap_or(0) + status.vmswap.unwrap_or(0));
     Bytes::new(kibibytes << 10)
 }
 
-/// Sends SIGTERM first, so that the program can stop its own child processes. Kills it if it does not end in time.
+/// Sends SIGTERM, so that the process can stop its children, then SIGKILL after the grace period.
 fn terminate(child: &mut Child) {
     let _ = kill_process(Pid::from_child(child), Signal::TERM);
     let start = Instant::now();

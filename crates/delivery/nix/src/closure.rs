@@ -4,7 +4,7 @@ use icefield_spec::StorePath;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// A store path and everything that it needs at runtime.
+/// A store path and its transitive runtime dependencies.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Closure {
     /// The paths, including the first one.

@@ -1,8 +1,8 @@
-//! The limits of a Nix that evaluates a stranger's expressions.
+//! Confines a Nix process that evaluates untrusted expressions.
 //!
-//! Its own pure and restricted modes are not enough: its fetchers can be led to other files than those that it has checked, they copy
-//! them into the store, which all users can read, and git runs programs that a repository names. So the kernel (Landlock) hides all
-//! other files from that process, it gets few variables, and it runs git through `git.sh`. Its memory is limited, too.
+//! Pure and restricted evaluation are not enough: fetchers can be tricked into reading unchecked files and copying them to the
+//! world-readable store, and git runs commands that a repository configures. So Landlock restricts file access, the environment is
+//! scrubbed, git runs through `git.sh`, and memory is limited.
 
 use std::env;
 use std::ffi::OsStr;
@@ -32,11 +32,11 @@ const SYSTEM: &str = "/bin /sbin /lib /lib32 /lib64 /usr /dev/random /dev/urando
     /etc/services /etc/protocols /etc/ssl/certs /etc/ssl/openssl.cnf /etc/pki/tls/certs /etc/pki/ca-trust /etc/ca-certificates \
     /etc/crypto-policies /etc/gitconfig /etc/ssh/ssh_config /etc/ssh/ssh_config.d /etc/ssh/ssh_known_hosts /etc/nix/nix.conf \
     /etc/nix/nix.custom.conf /etc/nix/registry.json";
-/// The variables that name further files of settings.
+/// Environment variables that point to additional config files.
 const SETTINGS: [&str; 5] = ["NIX_CONF_DIR", "NIX_SSL_CERT_FILE", "SSL_CERT_FILE", "GIT_SSL_CAINFO", "CURL_CA_BUNDLE"];
-/// The variables that move the directories of a store.
+/// Environment variables that relocate the store.
 const STORE: [&str; 3] = ["NIX_STORE_DIR", "NIX_STATE_DIR", "NIX_LOG_DIR"];
-/// The beginnings of the names of the variables that Nix keeps, beside those for proxies.
+/// Prefixes of the environment variables passed to Nix, in addition to proxy settings.
 const ENV_ALLOWLIST: &str = "PATH TMPDIR HOME USER LOGNAME LANG LC_ TZ TERM LD_LIBRARY_PATH NIX_ XDG_ SSL_CERT_ \
     GIT_SSL_CAINFO CURL_CA_BUNDLE SSH_AUTH_SOCK SUDO_UID";
 /// The XDG base directories: each variable with its default below the home directory.
@@ -45,7 +45,7 @@ const XDG_CACHE: (&str, &str) = ("XDG_CACHE_HOME", ".cache");
 const XDG_DATA: (&str, &str) = ("XDG_DATA_HOME", ".local/share");
 
 const DAEMON: &str = "/nix/var/nix/daemon-socket/socket";
-/// The most memory of an evaluation, in bytes. On a small machine, the limit is three quarters of its memory.
+/// The memory limit of an evaluation, in bytes. On small machines, three quarters of total memory is used instead.
 const MAX_MEMORY: u64 = 8 << 30;
 
 /// The files and the memory that one run of Nix can use.
@@ -53,11 +53,11 @@ const MAX_MEMORY: u64 = 8 << 30;
 pub(crate) struct Confinement {
     readable: Vec<PathBuf>,
     writable: Vec<PathBuf>,
-    /// Its directory for temporary files, because the usual one has those of other programs. It also has its `git`.
+    /// A private temporary directory, since the shared one exposes other processes' files. It also holds the `git` wrapper.
     temporary: TempDir,
-    /// The user's own settings of Nix. They may have tokens, so they are passed in a variable, which no expression can read.
+    /// The user's `nix.conf`. It may contain tokens, so it is passed in an environment variable, which expressions cannot read.
     settings: String,
-    /// The memory above which the caller ends the program. A limit of the kernel would also count what Nix only reserves.
+    /// The memory usage at which the caller kills the process. An rlimit would also count address space that Nix only reserves.
     pub(crate) memory: Bytes,
 }
 
@@ -100,22 +100,22 @@ impl Confinement {
         Ok(Self { readable, writable, temporary, settings, memory: Bytes::new(memory) })
     }
 
-    /// Starts the program within the limits, and passes it to `supervise`. It is killed when that returns, or when this process ends.
-    /// On a kernel without Landlock (before Linux 5.13), it sees all files.
+    /// Spawns the confined process and passes it to `supervise`. It is killed when that returns or this process exits. Without Landlock
+    /// (before Linux 5.13), file access is unrestricted.
     pub(crate) fn run<T>(&self, mut command: Command, supervise: impl FnOnce(Child) -> T) -> io::Result<T> {
         self.set_variables(&mut command)?;
         kill_on_parent_death(&mut command);
         std::thread::scope(|scope| {
             let (sender, started) = channel();
             let (_following, ended) = channel::<()>();
-            // The limits apply to one thread for good, and its children inherit them.
+            // Landlock restricts the calling thread irreversibly, so use a dedicated one. Child processes inherit the restrictions.
             scope.spawn(move || {
                 let _ =
                     sender.send(self.restrict_this_thread().map_err(io::Error::other).and_then(|()| command.spawn()));
                 let _ = ended.recv();
             });
             let child = started.recv().map_err(io::Error::other)??;
-            // Several evaluations together may still use up the memory. The kernel then ends one of them, and no other program.
+            // Parallel evaluations may still exhaust memory together. Make the OOM killer pick one of them.
             let _ = fs::write(format!("/proc/{}/oom_score_adj", child.id()), "1000");
             Ok(supervise(child))
         })
@@ -126,7 +126,7 @@ impl Confinement {
         let programs = env::join_paths([self.temporary.path().to_owned()].into_iter().chain(paths_in("PATH")));
         command.env("PATH", programs.map_err(io::Error::other)?).env("TMPDIR", self.temporary.path());
         command.env("NIX_USER_CONF_FILES", "/dev/null").env("NIX_CONFIG", &self.settings);
-        // git ends if it cannot read the user's settings, and they may have credentials.
+        // git aborts if the user's config is unreadable, and that config may contain credentials.
         command.env("GIT_CONFIG_GLOBAL", "/dev/null");
         // So does Nix's libgit2, which ignores that variable.
         command.env("HOME", self.temporary.path()).env(XDG_CONFIG.0, self.temporary.path().join("config"));
@@ -147,7 +147,8 @@ impl Confinement {
     }
 }
 
-/// Leaves Nix only the variables that it needs, and no tokens. Without a daemon, a build can ask for any of them (`impureEnvVars`).
+/// Removes all environment variables that Nix does not need, including tokens. Without a daemon, a build can read any of them
+/// (`impureEnvVars`).
 pub(crate) fn scrub_environment(command: &mut Command) {
     let is_kept = |name: &str| {
         name.to_ascii_lowercase().ends_with("_proxy") || ENV_ALLOWLIST.split(' ').any(|start| name.starts_with(start))
@@ -158,7 +159,7 @@ pub(crate) fn scrub_environment(command: &mut Command) {
     command.env("NIX_CONFIG", harmless.join("\n"));
 }
 
-/// Has the kernel kill the program when the thread ends that starts it. A Nix that only computes ignores other signals.
+/// Sets the parent-death signal, so that the process is killed when the spawning thread exits. A CPU-bound Nix ignores other signals.
 #[expect(unsafe_code, reason = "the parent-death signal can only be set by the child process")]
 fn kill_on_parent_death(command: &mut Command) {
     // SAFETY: the closure makes one system call, and neither allocates nor takes a lock.
@@ -175,7 +176,7 @@ fn paths_in(variable: &str) -> impl Iterator<Item = PathBuf> + use<> {
     paths.into_iter().filter(|path| !path.as_os_str().is_empty())
 }
 
-/// Returns the file of a program, and the directories of libraries that belong to a `bin` with it.
+/// Returns the path of an executable, and the library directories of its installation prefix.
 fn installation(program: &OsStr) -> Vec<PathBuf> {
     let file = match program.as_encoded_bytes().contains(&b'/') {
         true => Some(PathBuf::from(program)),

@@ -15,80 +15,80 @@ pub enum NixError {
         /// The store's directory.
         store: String,
     },
-    /// The program does not exist.
+    /// The `nix` executable was not found.
     #[error(
         "executable {program:?} not found; install Nix (nixos.org/download, or the Debian 13 package nix-bin), or set ICEFIELD_NIX"
     )]
     Absent {
-        /// The program that was looked for.
+        /// The executable's name.
         program: String,
     },
     /// The installed Nix is too old.
     #[error("{program} reports version {version:?}; Nix 2.18 or newer is needed")]
     TooOld {
-        /// The program.
+        /// The executable.
         program: String,
-        /// Its response to `--version`.
+        /// The output of `--version`.
         version: String,
     },
-    /// The program could not be run.
+    /// `nix` could not be started.
     #[error("cannot run {program}: {source}")]
     NotRun {
-        /// The program.
+        /// The executable.
         program: String,
         /// The reason.
         source: io::Error,
     },
-    /// The program failed. The error includes its own message.
+    /// `nix` exited with an error.
     #[error("{what}: nix failed{}\n{output}", .log.as_ref().map_or_else(String::new, |log| format!("; the full log is in {}", log.display())))]
     Failed {
-        /// The purpose of the call.
+        /// The operation that failed.
         what: String,
         /// The last lines of its output.
         output: String,
-        /// The file with all of its output.
+        /// The full log file.
         log: Option<PathBuf>,
     },
-    /// The program did not end in time.
+    /// `nix` timed out.
     #[error("{what}: nix timed out after {after:?}{}\n{output}", .log.as_ref().map_or_else(String::new, |log| format!("; the full log is in {}", log.display())))]
     TimedOut {
-        /// The purpose of the call.
+        /// The operation that failed.
         what: String,
         /// The timeout.
         after: Duration,
         /// The last lines of its output.
         output: String,
-        /// The file with all of its output.
+        /// The full log file.
         log: Option<PathBuf>,
     },
-    /// A confined evaluation has taken too much memory.
+    /// A confined evaluation exceeded its memory limit.
     #[error("{what}: evaluation exceeded the memory limit of {limit}")]
     OutOfMemory {
-        /// The purpose of the call.
+        /// The operation that failed.
         what: String,
         /// The limit.
         limit: Bytes,
     },
-    /// The program's response is too long.
+    /// The output of `nix` is too large.
     #[error("{what}: nix output exceeds {limit}")]
     OutputTooLarge {
-        /// The purpose of the call.
+        /// The operation that failed.
         what: String,
         /// The limit.
         limit: Bytes,
     },
-    /// The program was stopped, because something else had failed or the user asked for it.
+    /// The call was cancelled by the user or by another failure.
     #[error("{what}: cancelled because of another failure")]
     Stopped {
-        /// The purpose of the call.
+        /// The operation that failed.
         what: String,
     },
-    /// The program's response could not be parsed.
+    /// The output of `nix` could not be parsed.
     #[error("{what}: cannot parse nix output: {response}")]
     Unreadable {
-        /// The purpose of the call.
+        /// The operation that failed.
         what: String,
-        /// The beginning of the response.
+        /// The start of the output.
         response: String,
     },
     /// A file is missing, or cannot be read or written.
@@ -104,15 +104,15 @@ pub enum NixError {
     /// A flake uses files of this machine that pure evaluation must not read.
     #[error("{what}: a flake uses the local input {}, which is forbidden in pure evaluation", .path.display())]
     Forbidden {
-        /// The purpose of the call.
+        /// The operation that failed.
         what: String,
         /// The directory that the flake uses.
         path: PathBuf,
     },
-    /// A part of the declaration cannot be written as a Nix expression.
+    /// Part of the spec cannot be converted to a Nix expression.
     #[error("{what}: {reason}")]
     Declared {
-        /// The declared thing.
+        /// The affected part of the spec.
         what: String,
         /// The reason.
         reason: String,
@@ -129,7 +129,7 @@ impl NixError {
         }
     }
 
-    /// True if a confined evaluation has tried to build something itself.
+    /// True if a confined evaluation tried to run a build itself (import from derivation).
     pub fn needs_daemon(&self) -> bool {
         self.output().contains("opening pseudoterminal master")
     }
@@ -141,7 +141,7 @@ impl NixError {
         })
     }
 
-    /// True if a NixOS system does not say what it boots from.
+    /// True if a NixOS system lacks its hardware configuration.
     pub fn lacks_hardware(&self) -> bool {
         ["your root file system", "boot.loader.grub.devices"].iter().any(|words| self.output().contains(words))
     }

@@ -10,13 +10,13 @@ use crate::confinement::{Confinement, scrub_environment};
 use crate::expression::ROOT;
 use crate::{Nix, NixError, Scope};
 
-/// The access rights of a target's evaluation. Its expressions may come from a stranger.
+/// The access policy for evaluating a target, whose expressions may be untrusted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Evaluation {
     mode: EvaluationMode,
     /// The files and directories of this machine that Nix lets expressions read, beside stores.
     readable: Vec<PathBuf>,
-    /// Those that the kernel lets Nix read, if it is confined.
+    /// The paths that Landlock allows, if Nix is confined.
     confined_to: Option<Vec<PathBuf>>,
 }
 
@@ -66,7 +66,7 @@ impl Evaluation {
             .map_err(|_| NixError::Unreadable { what: what.into(), response: response.chars().take(200).collect() })
     }
 
-    /// Returns the command that builds a derivation. It is a step of its own, because a confined Nix cannot make a build's sandbox.
+    /// Returns the command that builds a derivation. It is a separate step because a confined Nix cannot set up the build sandbox.
     pub(crate) fn build_command(&self, nix: &Nix, derivation: &StorePath) -> Command {
         let mut build = self.in_sandbox(nix, &["build", "--json", "--print-build-logs", &format!("{derivation}^*")]);
         if self.confined_to.is_some() {
@@ -105,8 +105,8 @@ impl Evaluation {
     }
 }
 
-/// Refuses a flake with inputs that are on this machine, but not below `allowed`. In pure mode a flake may read its
-/// inputs, and without a lock file an input can be any directory. The reference `flake` is relative to `directory`.
+/// Rejects a flake with local inputs outside `allowed`. Pure evaluation may read a flake's inputs, and without a lock file an input can be
+/// any directory. `flake` is relative to `directory`.
 ///
 /// # Errors
 /// Fails if there is such an input, or if the flake or an input cannot be found. `what` describes the purpose in errors.
@@ -138,12 +138,12 @@ pub(crate) fn check_inputs(
     Ok(())
 }
 
-/// Returns the paths on this machine that a flake's locked input may stand for; none if it is on a network.
+/// Returns the local paths that a locked flake input may resolve to; none for a remote input.
 ///
 /// # Errors
 /// Nix, git and curl may each take its URL for another path, so it cannot be checked. The error is the path as it is written.
 fn local_sources(locked: &Value) -> Result<Vec<PathBuf>, PathBuf> {
-    /// The schemes of networks. Every other URL counts as a path, because there are many ways to write one.
+    /// Remote URL schemes. Any other URL is treated as a local path, since paths have many spellings.
     const REMOTE: [&str; 4] = ["http://", "https://", "git://", "ssh://"];
     let text = |name: &str| locked[name].as_str();
     if text("type") == Some("path") {

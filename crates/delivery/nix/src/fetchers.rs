@@ -1,4 +1,4 @@
-//! Search for calls of Nix's fetchers whose result can change although the expression stays the same.
+//! Detects unpinned fetcher calls, whose result can change while the expression does not.
 
 use rnix::SyntaxKind::{
     NODE_APPLY, NODE_ATTR_SET, NODE_ATTRPATH, NODE_ATTRPATH_VALUE, NODE_HAS_ATTR, NODE_IDENT, NODE_IDENT_PARAM,
@@ -23,7 +23,7 @@ pub(crate) fn unpinned(root: &SyntaxNode) -> Option<String> {
     Some(found.text().to_owned())
 }
 
-/// True if the token gives a name to something or asks whether it exists, but does not use it.
+/// True if the token is only a binding name or an attribute test, not a use.
 fn is_only_named(token: &SyntaxToken) -> bool {
     let Some(ident) = token.parent().filter(|node| node.kind() == NODE_IDENT) else { return false };
     let Some(parent) = ident.parent() else { return false };
@@ -90,7 +90,7 @@ fn has_argument(arguments: &SyntaxNode, name: &str) -> bool {
 /// Returns the value of the argument `name` if it is plain text.
 fn text_argument(arguments: &SyntaxNode, name: &str) -> Option<String> {
     let string = value(arguments, name).filter(|value| value.kind() == NODE_STRING)?;
-    // Inserted values are nodes within the string.
+    // Interpolations are child nodes of the string.
     if string.first_child().is_some() {
         return None;
     }

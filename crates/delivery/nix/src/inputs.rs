@@ -26,7 +26,7 @@ pub(crate) struct Inputs {
     bytes: u64,
 }
 
-/// The limits on the collected files. Beyond them, examining everything takes longer than asking Nix again.
+/// Limits on the collected inputs. Beyond them, hashing is slower than evaluating again.
 const MAX_FILES: usize = 50_000;
 const MAX_BYTES: u64 = 1 << 30;
 /// Built-in functions whose result depends on the clock or on the environment.
@@ -178,7 +178,7 @@ impl Inputs {
     }
 }
 
-/// Reads a file up to its stated size. Those in `/proc` state none, and may never end or never answer.
+/// Reads a file up to its `stat` size. Files in `/proc` report none, and may be endless or block.
 fn read_at_most(path: &Path, size: u64) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     fs::File::open(path)?.take(size).read_to_end(&mut bytes)?;

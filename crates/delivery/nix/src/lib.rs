@@ -1,4 +1,4 @@
-//! Builds the parts of a spec that need Nix, each of them once, and fetches the results.
+//! Builds the parts of a spec that need Nix, once each, and substitutes the results.
 //!
 //! All work is done by the real `nix`, which [`Nix`] represents. [`targets`] lists what has to be built for a spec: one [`Target`]
 //! for each base and each revision of a service. [`Builder`] builds several targets at once. Targets that were already built from

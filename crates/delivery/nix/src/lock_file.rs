@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::NixError;
 
-/// `icefield.lock`, beside the declaration: the revisions of nixpkgs and of the other remote flakes that it names.
+/// `icefield.lock`, next to `icefield.star`: pins nixpkgs and the other remote flakes that it uses.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LockFile {

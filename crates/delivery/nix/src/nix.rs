@@ -62,7 +62,7 @@ impl NixConfig {
         is_own && !geteuid().is_root()
     }
 
-    /// Returns the place of a store path on this machine. It differs from `path` if the store's URL names another root or directory.
+    /// Returns the physical location of a store path. It differs from `path` if the store URL sets another root or directory.
     pub fn physical(&self, path: &str) -> String {
         let Some(store) = &self.store else { return path.to_owned() };
         let Some((_, parameters)) = store.split_once('?') else {
@@ -85,14 +85,14 @@ fn url_parameter<'a>(parameters: &'a str, name: &str) -> Option<&'a str> {
     value.map(|value| value.trim_end_matches('/'))
 }
 
-/// The `nix` program of this machine.
+/// The local `nix` executable.
 #[derive(Debug, Clone)]
 pub struct Nix {
     config: NixConfig,
     version_text: String,
 }
 
-/// The longest time that the program may take to report its version.
+/// The timeout of `nix --version`.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(20);
 
 impl Nix {
@@ -113,7 +113,7 @@ impl Nix {
         }
     }
 
-    /// Returns the program's own description of its version: `nix (Nix) 2.26.3`.
+    /// Returns the version string: `nix (Nix) 2.26.3`.
     pub fn version_text(&self) -> &str {
         &self.version_text
     }

@@ -1,13 +1,13 @@
 use std::path::{Path, PathBuf};
 
-/// The meaning of a text that can be an attribute path, a path or a flake reference.
+/// A parsed installable: an attribute path, a local path or a flake reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Reference {
     /// An attribute of nixpkgs: `redis`, `nixpkgs#redis`.
     Nixpkgs { attribute: String },
     /// A flake on this machine: `.#web`, `./web`, `path:web#x`. Where nixpkgs is expected, it can be any directory or file.
     Local { path: PathBuf, attribute: String },
-    /// A flake from elsewhere: `github:o/r#name`.
+    /// A remote flake: `github:o/r#name`.
     Remote { url: String, attribute: String },
 }
 

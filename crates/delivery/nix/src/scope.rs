@@ -4,13 +4,13 @@ use crate::LockFile;
 use crate::confinement::with_repositories;
 use crate::reference::Reference;
 
-/// The surroundings of a declaration.
+/// The build context of a project.
 #[derive(Debug, Clone)]
 pub struct Scope {
-    /// The absolute path of the declaration's directory.
+    /// The absolute path of the project directory.
     pub directory: PathBuf,
-    /// The nixpkgs for all that names none: a path or a flake reference. Without one, that is the input `nixpkgs` of the flake in
-    /// the directory, or else [`Self::DEFAULT_NIXPKGS`].
+    /// The default nixpkgs, as a path or flake reference. If unset, the project flake's `nixpkgs` input is used, or else
+    /// [`Self::DEFAULT_NIXPKGS`].
     pub nixpkgs: Option<String>,
     /// The revisions of remote flakes. Others are resolved, and returned in [`crate::Targets::lock`].
     pub lock: LockFile,

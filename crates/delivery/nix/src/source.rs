@@ -1,4 +1,4 @@
-//! The files of this machine that reach the Nix store, which all users can read. Those that git ignores never do.
+//! Selects the local files that are copied to the world-readable Nix store. Git-ignored files never are.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -38,7 +38,7 @@ pub(crate) fn flake_url(directory: &Path) -> String {
     format!("git+file://{}?{}", encode(root), parameters.join("&")).trim_end_matches('?').to_owned()
 }
 
-/// Returns the other files that `modules` reach through path literals, within the declaration's `directory`. Their destinations fit
+/// Returns the other files in the project `directory` that `modules` reference through path literals. Their destinations match
 /// [`icefield_emit::module_files`] with the same `destination`.
 ///
 /// # Errors

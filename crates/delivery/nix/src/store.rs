@@ -11,13 +11,13 @@ use crate::{Closure, Nix, NixError};
 /// The sources from which an agent fetches closures.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Sources {
-    /// URLs of binary caches. They are asked before the caches in the machine's own configuration.
+    /// Substituter URLs, queried before those in the machine's `nix.conf`.
     pub substituters: Vec<String>,
     /// Public keys whose signatures are accepted, in addition to those that the machine trusts already.
     pub trusted_keys: Vec<String>,
-    /// True to ignore Nix's record of earlier answers of the caches.
+    /// True to bypass Nix's narinfo cache.
     pub ignore_narinfo_cache: bool,
-    /// True to leave out the caches in the machine's own configuration.
+    /// True to ignore the substituters in the machine's `nix.conf`.
     pub exclusive: bool,
 }
 
@@ -59,12 +59,11 @@ impl FlakeMetadata {
     }
 }
 
-/// The longest time that fetching or copying a closure may take.
+/// The timeout for fetching or copying a closure.
 const COPY_TIMEOUT: Duration = Duration::from_secs(3600);
 
 impl Nix {
-    /// Makes sure that `path` and everything it needs are in the store, and keeps them there as long as the link `root`
-    /// exists. Missing paths are fetched; nothing is evaluated or built from source.
+    /// Substitutes the closure of `path` and registers `root` as its GC root. Nothing is evaluated or built from source.
     ///
     /// # Errors
     /// Fails if no source has the path, if it has no trusted signature, or if it is a derivation or not directly in this
@@ -111,7 +110,7 @@ impl Nix {
         self.path_info(arguments, "querying valid store paths")
     }
 
-    /// Returns `path` and everything that it needs.
+    /// Returns the closure of `path`.
     ///
     /// # Errors
     /// Fails if a part of the closure is missing in the store.
@@ -143,7 +142,7 @@ impl Nix {
         Ok(Call::new(command, format!("adding {} to the store", file.display())).run()?.trim().to_owned())
     }
 
-    /// Signs `paths` and everything they need with the secret key in a file. `nix key generate-secret` creates a key.
+    /// Signs the closures of `paths` with a secret key file, as created by `nix key generate-secret`.
     ///
     /// # Errors
     /// Fails if the key cannot be read or is invalid.
@@ -153,7 +152,7 @@ impl Nix {
         Call::new(command, "signing build outputs").run().map(drop)
     }
 
-    /// Copies `paths` and everything they need to another store: `https://cache.example`, `file:///srv/cache`, `ssh-ng://node`.
+    /// Copies the closures of `paths` to another store: `https://cache.example`, `file:///srv/cache`, `ssh-ng://node`.
     ///
     /// # Errors
     /// Fails if the other store cannot be reached or refuses the paths.

@@ -37,7 +37,7 @@ impl Kind {
     }
 }
 
-/// Something that is built once for all nodes of a system type.
+/// A build target, built once for all nodes of a system type.
 #[derive(Debug, Clone)]
 pub struct Target {
     /// The kind of the target.
@@ -50,12 +50,12 @@ pub struct Target {
     pub key: Revision,
     /// The reason why the result is not cached, if there is one.
     pub uncacheable: Option<String>,
-    /// The path of the link that protects the result from garbage collection, relative to the directory of all links.
+    /// The path of its GC root, relative to the roots directory.
     pub(crate) root: String,
     pub(crate) files: Files,
     /// The files that its modules refer to.
     pub(crate) copies: Copies,
-    /// The access rights of its expressions.
+    /// The access policy for its evaluation.
     pub(crate) evaluation: Evaluation,
 }
 
@@ -269,7 +269,7 @@ impl Collector<'_, '_> {
                 Ok(())
             }
             NixSource::Text(text) => self.text(what, &text.text, inputs),
-            // The writer notes these.
+            // The writer tracks these inputs.
             NixSource::Reference(_) => Ok(()),
         }
     }

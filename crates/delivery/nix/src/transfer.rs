@@ -1,8 +1,7 @@
-//! The way of closures out of a store that a stranger controls.
+//! Transfers closures out of an untrusted store.
 //!
-//! Whoever controls a store can put anything under the path of, say, glibc. If that path were signed and cached, it would reach
-//! everybody who builds on glibc. So only content-addressed paths are taken over: their names are the hashes of their contents,
-//! which the receiving Nix checks.
+//! Whoever controls a store can put anything under an input-addressed path such as glibc's. Signing and caching that path would poison
+//! every build that uses glibc. So only content-addressed paths are imported, which the receiving Nix verifies.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -38,8 +37,8 @@ impl Nix {
         Ok(rewrites)
     }
 
-    /// Copies the closures of `paths` from the directory that [`Self::export`] has written into this store. The store should be
-    /// empty: Nix asks for no proof of paths that it has already. Nobody may change the directory meanwhile.
+    /// Imports the closures of `paths` from a directory written by [`Self::export`]. The store should be empty, because Nix does not verify
+    /// paths that it already has. The directory must not change during the import.
     ///
     /// # Errors
     /// A path is missing, is not content-addressed, or has other contents than its name stands for.
@@ -70,8 +69,7 @@ impl Nix {
         self.copy_to(paths, &self.cache_url(to))
     }
 
-    /// Copies what [`Self::export_unchanged`] has written into this store. Nothing proves these paths, so an operator must have
-    /// built them.
+    /// Imports the output of [`Self::export_unchanged`]. These paths cannot be verified, so an operator must have built them.
     ///
     /// # Errors
     /// A path is missing or damaged.

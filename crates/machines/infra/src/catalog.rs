@@ -1,10 +1,10 @@
-//! The resource types of providers and the machine types of clouds, so that errors are found without a cloud.
+//! A catalog of provider resource types and cloud machine types, for offline validation.
 
 use icefield_spec::{Bytes, Cpu, nearest};
 
 use crate::Address;
 
-/// A provider that needs no declaration.
+/// A provider that can be used without declaring it.
 pub(crate) struct KnownProvider {
     pub(crate) name: &'static str,
     pub(crate) source: &'static str,
@@ -39,11 +39,11 @@ const PROVIDERS: [KnownProvider; 5] = [
 /// The provider that is part of Terraform itself.
 pub(crate) const BUILT_IN: &str = "terraform";
 
-/// The response of a provider's schema about one type.
+/// The result of looking up a type in a provider's schema.
 pub(crate) enum TypeSchema {
     /// The type exists, and needs these arguments.
     Requires(Vec<&'static str>),
-    /// There is no such type. This one is similar.
+    /// The type does not exist. Holds the closest match, if any.
     Missing(Option<&'static str>),
 }
 
@@ -95,17 +95,17 @@ pub struct MachineSize {
 /// The error for a machine type that is not in the catalog.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnknownMachineType {
-    /// A similar type that is.
+    /// The closest known type.
     pub near: Option<String>,
 }
 
 impl MachineSize {
-    /// Returns the CPU for replicas.
+    /// Returns the allocatable CPU.
     pub fn cpu(self) -> Cpu {
         Cpu::from_millis((self.cores * 1_000).into())
     }
 
-    /// Returns the memory for replicas.
+    /// Returns the allocatable memory.
     pub fn memory(self) -> Bytes {
         icefield_spec::Machine::usable_memory(Bytes::new(self.memory_mib << 20))
     }

@@ -1,4 +1,4 @@
-//! The errors that can be found without a cloud.
+//! Offline validation of the infrastructure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,7 +14,7 @@ use crate::{Address, Backend, Cloud, Infrastructure, Reference, Role, Settings, 
 /// The most bytes of settings in all files together.
 const MAX_BYTES: usize = 128 << 20;
 
-/// A declaration, by its place in the [`Infrastructure`].
+/// Identifies an item of the [`Infrastructure`].
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub enum Subject {
     /// A resource or a data source.
@@ -32,13 +32,13 @@ pub enum Subject {
 /// An error in the infrastructure.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InfraError {
-    /// The declaration that has it.
+    /// The item that has the error.
     pub subject: Subject,
-    /// The setting at fault.
+    /// The offending setting.
     pub key: Option<String>,
     /// The description. It holds no credential.
     pub message: String,
-    /// Advice.
+    /// A hint on how to fix it.
     pub help: Option<String>,
 }
 
@@ -64,7 +64,7 @@ struct Checker<'a> {
 }
 
 impl Infrastructure {
-    /// The number of errors after which the search for more ends.
+    /// The number of errors after which validation stops.
     const MAX_ERRORS: usize = 100;
 
     /// Returns the errors. `spec` is that of the same file.
@@ -245,7 +245,7 @@ impl Checker<'_> {
                 InfraError::new(Subject::Backend, "a backend cannot have references or secrets").at(Some(key));
             self.errors.push(error.help("it reads credentials from its own environment variables"));
         }
-        // These tell states apart in the backends that there are.
+        // The settings that identify a state in the known backends.
         let places = ["address", "key", "path", "prefix", "schema_name", "secret_suffix", "workspaces"];
         if !places
             .iter()

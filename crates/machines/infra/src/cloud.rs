@@ -1,4 +1,4 @@
-//! The resources that make one machine of a pool.
+//! The Terraform resources for one machine of a pool.
 
 use icefield_spec::Name;
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ pub struct CloudMachine {
     pub image: Option<String>,
     /// The size of the disk, in GiB.
     pub disk_gib: u64,
-    /// Further arguments of the machine's resource. They win over Icefield's, and null removes one.
+    /// Extra arguments for the machine's resource. They override the generated ones; null removes one.
     pub settings: Settings,
 }
 
@@ -58,7 +58,7 @@ pub enum Cloud {
     },
 }
 
-/// The names that the resources of one pool are made with.
+/// The inputs for naming a pool's resources.
 struct PoolNames<'a> {
     cluster: &'a Name,
     pool: &'a Name,
@@ -75,7 +75,7 @@ impl PoolNames<'_> {
         format!("{}-{}", self.cluster, self.pool)
     }
 
-    /// Returns the labels by which people find the machines on a cloud's bill.
+    /// Returns the labels that identify the machines on the cloud bill.
     fn labels(&self) -> Value {
         json!({"icefield-cluster": self.cluster, "icefield-pool": self.pool})
     }
@@ -162,8 +162,8 @@ impl CloudMachine {
         all
     }
 
-    /// Returns the type and the arguments of the machine's resource, and the arguments that count only when it is made: the seed is
-    /// gone once it was used, and a newer image must not replace a whole pool unasked.
+    /// Returns the type and arguments of the machine's resource, and the arguments to list in `ignore_changes`: the seed is deleted after
+    /// use, and a new image must not implicitly replace a whole pool.
     fn machine(&self, names: &PoolNames<'_>, all: &mut PoolResources) -> (&str, Value, &'static [&'static str]) {
         let node = names.each(Reference::NODE);
         let user_data = names.each(Reference::USER_DATA[0]);
@@ -183,7 +183,7 @@ impl CloudMachine {
                     "filter": [{"name": "name", "values": [names.image(), format!("{}/*", names.image())]}]});
                 let mut tags = names.labels();
                 tags["Name"] = json!(node);
-                // With one hop, containers that have a network of their own cannot read the seed.
+                // A metadata hop limit of 1 keeps containers in their own network namespace from reading the seed.
                 let settings = json!({"instance_type": kind, "subnet_id": subnet, "ami": image("aws_ami", query), "tags": tags,
                     "user_data": user_data, "root_block_device": {"volume_size": self.disk_gib},
                     "metadata_options": {"http_tokens": "required", "http_put_response_hop_limit": 1}});
@@ -234,7 +234,7 @@ impl CloudMachine {
     }
 }
 
-/// Puts `own` over `settings`, object by object, and removes what is null then.
+/// Deep-merges `own` into `settings`, and removes nulls.
 fn merge(settings: &mut Value, own: &Settings) {
     let Some(settings) = settings.as_object_mut() else { return };
     for (key, value) in own {

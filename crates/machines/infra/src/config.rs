@@ -16,13 +16,13 @@ pub struct Infrastructure {
     pub resources: Vec<Resource>,
     /// The settings of Terraform's providers.
     pub providers: Vec<Provider>,
-    /// The place of Terraform's states, if they are not local files.
+    /// The Terraform state backend; `None` for local state.
     pub backend: Option<Backend>,
     /// The values that become secrets of the cluster.
     pub outputs: Vec<Output>,
-    /// The pools whose machines Terraform makes.
+    /// The pools that Terraform provisions.
     pub pools: BTreeMap<Name, CloudPool>,
-    /// The pools that serve Kubernetes. The spec does not have them.
+    /// The pools of Kubernetes nodes, which are not part of the spec.
     pub kubernetes: BTreeMap<Name, KubernetesPool>,
     /// The nodes and pools that are Windows machines.
     pub windows: BTreeMap<Name, Wsl>,
@@ -44,7 +44,7 @@ impl Infrastructure {
         self.network.schedule(|name| spec.fleet_node(name.as_str()).is_some())
     }
 
-    /// Returns the purpose of a pool's machines.
+    /// Returns the role of a pool's machines.
     pub fn role(&self, pool: &Name) -> Role {
         match self.kubernetes.get(pool).map(|pool| &pool.role) {
             None => Role::Node,
@@ -54,7 +54,7 @@ impl Infrastructure {
     }
 }
 
-/// The purpose of a machine.
+/// The role of a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Role {
@@ -69,8 +69,8 @@ pub enum Role {
 impl Role {
     pub(crate) const ALL: [Self; 3] = [Self::ControlPlane, Self::Node, Self::Worker];
 
-    /// Returns the first word in the names of the machines' resources. By it, the state alone tells how to drain a machine whose pool
-    /// is no longer declared.
+    /// Returns the resource name prefix. It records the role in the Terraform state, so that a machine can be drained after its pool is
+    /// removed from the config.
     pub(crate) const fn prefix(self) -> &'static str {
         match self {
             Self::ControlPlane => "control",
@@ -102,7 +102,7 @@ pub struct Provider {
     pub settings: Settings,
 }
 
-/// A store for Terraform's states.
+/// A Terraform state backend.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct Backend {
     /// The backend's type, such as `s3`.
@@ -116,7 +116,7 @@ impl Backend {
     pub const STATE: &str = "{state}";
 }
 
-/// A text that is known only after an apply, and that services get as a secret.
+/// A Terraform output, which services receive as a secret after an apply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Output {
     /// The secret's name.
@@ -134,11 +134,11 @@ impl Output {
     }
 }
 
-/// A pool whose machines Terraform makes.
+/// A pool that Terraform provisions.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct CloudPool {
     /// The number of machines.
     pub count: u32,
-    /// The description of each.
+    /// The machine template.
     pub machine: CloudMachine,
 }

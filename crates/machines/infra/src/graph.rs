@@ -7,14 +7,14 @@ use icefield_spec::Name;
 use crate::reference::references;
 use crate::{Address, InfraError, Infrastructure, Reference, Resource, Settings, Subject, Target};
 
-/// A resource with the declaration that it comes from.
+/// A resource, with the config item that defines it.
 #[derive(Debug)]
 pub(crate) struct Block {
     pub(crate) subject: Subject,
     pub(crate) settings: Settings,
-    /// The pool for whose machines it exists once each.
+    /// The pool, if the resource is instantiated once per machine.
     pub(crate) pool: Option<Name>,
-    /// True if it is a machine, or a part that Icefield makes for one.
+    /// True for a machine or one of its generated resources.
     pub(crate) is_part: bool,
 }
 
@@ -34,7 +34,7 @@ impl Block {
 }
 
 impl Graph {
-    /// Collects the resources, and adds duplicates, circles and mixed pools to `errors`.
+    /// Collects the resources, and adds duplicates, cycles and cross-pool references to `errors`.
     pub(crate) fn new(cluster: &Name, infrastructure: &Infrastructure, errors: &mut Vec<InfraError>) -> Self {
         let mut graph = Self::default();
         for (at, Resource { address, settings }) in infrastructure.resources.iter().cloned().enumerate() {
@@ -71,7 +71,7 @@ impl Graph {
         }
     }
 
-    /// Returns the resources so that each follows those that it refers to (Kahn's algorithm), and reports one circle.
+    /// Sorts the resources topologically (Kahn's algorithm), and reports one cycle if there is any.
     fn order(&self, errors: &mut Vec<InfraError>) -> Vec<Address> {
         let mut waits_for: BTreeMap<&Address, BTreeSet<&Address>> = BTreeMap::new();
         let mut users: BTreeMap<&Address, Vec<&Address>> = BTreeMap::new();
@@ -91,7 +91,7 @@ impl Graph {
                 }
             }
         }
-        // Each one that is left waits for another of them, so any walk among them comes back to itself.
+        // Every remaining resource depends on another remaining one, so any walk finds a cycle.
         let mut walk = Vec::new();
         let mut places = BTreeMap::new();
         let mut next = waits_for.keys().next().copied();
@@ -123,7 +123,7 @@ impl Graph {
             .help("break the cycle by moving one reference into a separate resource, such as a rule or an attachment")
     }
 
-    /// Gives a resource the pool of the single machines that it refers to.
+    /// Assigns a resource to the pool whose per-machine values it references.
     fn find_pool(&mut self, address: &Address, errors: &mut Vec<InfraError>) {
         let block = &self.blocks[address];
         let mut found = block.pool.clone();

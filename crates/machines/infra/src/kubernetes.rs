@@ -1,4 +1,4 @@
-//! Pools whose machines serve Kubernetes. kubeadm sets them up at boot; the NixOS modules here run the programs.
+//! Pools of Kubernetes nodes. kubeadm bootstraps them at boot; the NixOS modules here run the components.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -22,25 +22,25 @@ pub struct KubernetesPool {
     pub labels: BTreeMap<String, String>,
     /// The taints of its nodes, as `KEY` or `KEY=VALUE`. Their effect is `NoSchedule`.
     pub taints: BTreeSet<String>,
-    /// The part that its machines play.
+    /// The role of its machines.
     pub role: KubernetesRole,
 }
 
-/// The part that a machine plays in Kubernetes.
+/// The role of a machine in Kubernetes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KubernetesRole {
     /// It runs pods.
     Worker {
         /// The API server.
         endpoint: Endpoint,
-        /// The means to join it; `None` if the same file declares the control plane.
+        /// The join credentials; `None` if the same file declares the control plane.
         credentials: Option<WorkerCredentials>,
     },
     /// It runs etcd, the API server, the controller manager and the scheduler.
     ControlPlane(ControlPlane),
 }
 
-/// The means to join a cluster, as `kubeadm token create --print-join-command` shows them.
+/// Join credentials, as printed by `kubeadm token create --print-join-command`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WorkerCredentials {
     /// The secret with a bootstrap token.
@@ -54,9 +54,9 @@ pub struct WorkerCredentials {
 pub struct ControlPlane {
     /// The address at which workers and people reach it.
     pub endpoint: Endpoint,
-    /// The addresses of pods, in CIDR notation.
+    /// The pod CIDR.
     pub pods: String,
-    /// The addresses of services, in CIDR notation.
+    /// The service CIDR.
     pub services: String,
 }
 

@@ -1,7 +1,7 @@
 //! The infrastructure that a file declares beside its spec: clouds, Kubernetes machines and Windows machines.
 //!
-//! It stays on the operator's computer. Servers never get it, so they need no credentials of a cloud. This crate is pure: it
-//! checks the declarations and turns them into files. `icefield-provision` runs the programs.
+//! It stays on the operator's workstation, so servers need no cloud credentials. This crate does no I/O: it validates the configuration and
+//! generates files. `icefield-provision` runs the tools.
 //!
 //! | module | purpose |
 //! |---|---|

@@ -1,7 +1,7 @@
-//! References within texts.
+//! Resource references embedded in strings.
 //!
-//! A reference is written between two signs that no script uses, like `⟦aws_vpc.main.id⟧`. So Starlark's own operations on texts
-//! work with references, and `${` has no special meaning for users.
+//! A reference is wrapped in delimiters that no script uses, like `⟦aws_vpc.main.id⟧`. Ordinary Starlark string operations therefore work
+//! on references, and users need not escape `${`.
 
 use std::fmt;
 
@@ -47,7 +47,7 @@ impl fmt::Display for Address {
     }
 }
 
-/// The thing that a reference leads to.
+/// The target of a reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Target {
     /// A resource or a data source.
@@ -65,7 +65,7 @@ pub enum Target {
 /// A value that is not known while the file is evaluated.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reference {
-    /// The thing that it leads to.
+    /// The referenced object.
     pub target: Target,
     /// The attributes and indexes after it, like `.network[0].ip`.
     pub(crate) path: String,
@@ -149,7 +149,7 @@ fn word(text: &str) -> (&str, &str) {
     text.split_at(text.find(|letter| !is_of_identifier(letter)).unwrap_or(text.len()))
 }
 
-/// Returns true if `path` has only attributes and indexes, so that it cannot add anything else to an expression.
+/// Returns true if `path` contains only attributes and indexes, which prevents expression injection.
 fn is_path(mut path: &str) -> bool {
     let is_key = |key: &str| key.chars().all(|letter| is_of_identifier(letter) || "./:@ *".contains(letter));
     while !path.is_empty() {

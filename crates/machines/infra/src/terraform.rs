@@ -1,9 +1,8 @@
 //! The `.tf.json` files.
 //!
-//! Terraform's time grows with the square of the instances of one resource, and an apply's with the square of a state. So the machines
-//! of a pool are resources of 50 instances each, and a state has at most 500 machines of a pool. The state `main` has the first 500
-//! of each pool and all other resources, so that for most fleets Terraform sees every dependency. The further states get the
-//! values that they need from it as the variable `shared`.
+//! Terraform's runtime is quadratic in the instances of a resource, and apply is quadratic in the size of a state. So a pool is sharded
+//! into resources of 50 instances, and into states of at most 500 machines. The `main` state holds the first 500 of each pool and all other
+//! resources, so for most fleets Terraform sees every dependency. The other states receive values from it through the variable `shared`.
 //!
 //! A machine's group and state follow from its number alone. So changing a pool's count touches no other machine.
 
@@ -22,7 +21,7 @@ use crate::{Address, Backend, Infrastructure, NamedFile, Reference, Role, Target
 pub(crate) const GROUP_SIZE: u32 = 50;
 /// The most machines of a pool in one state.
 pub(crate) const STATE_SIZE: u32 = 500;
-/// The first word in the names of declared resources that exist once for each machine.
+/// The name prefix of user-defined per-machine resources.
 pub(crate) const EACH: &str = "each";
 
 /// One of Terraform's states, with a directory of its own.
@@ -46,7 +45,7 @@ impl State {
     }
 }
 
-/// The treatment of machines that exist and differ from their declaration.
+/// The policy for existing machines that differ from the config.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Machines {
     /// Terraform updates or replaces them.
@@ -55,14 +54,14 @@ pub enum Machines {
     Held,
 }
 
-/// A machine, as the address of its resource tells.
+/// A machine, parsed from its resource address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MachineAddress {
     /// The machine's name.
     pub node: Name,
     /// Its pool.
     pub pool: Name,
-    /// Its purpose.
+    /// Its role.
     pub role: Role,
     /// False for a further resource that Icefield makes for the machine, such as its network interface.
     pub is_machine: bool,
@@ -155,7 +154,7 @@ impl<'a> Layout<'a> {
                 put(address.clone(), writer.block(block));
             }
             for (pool, numbers) in state.machines.iter().filter(|(pool, _)| block.pool.as_ref() == Some(pool)) {
-                // Terraform runs a provisioner at a destruction only while its resource is still there, so empty groups stay.
+                // Terraform runs destroy-time provisioners only while the resource block exists, so keep empty groups.
                 let last =
                     if with_provisioner.contains(pool) { numbers.start() + STATE_SIZE - 1 } else { *numbers.end() };
                 for first in (*numbers.start()..=last).step_by(GROUP_SIZE as usize) {

@@ -1,4 +1,4 @@
-//! Machines, from an image or an ordinary Linux to nodes of a cluster.
+//! Provisioning: turns an image or an existing Linux machine into a cluster node.
 //!
 //! All machines of a pool boot the same image, which has neither a name nor a secret. Each gets those at boot, as its *seed*.
 //!

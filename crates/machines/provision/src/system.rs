@@ -1,4 +1,4 @@
-//! Files, programs and the time of the machine that this process runs on.
+//! Helpers for local files, subprocesses and the clock.
 
 use std::fmt::Display;
 use std::fs::File;
@@ -43,7 +43,7 @@ pub(crate) fn tail(mut file: &File, max_bytes: u64) -> io::Result<String> {
     Ok(String::from_utf8_lossy(&end).trim().to_owned())
 }
 
-/// Runs a program with `input`, and returns the end of its output. If it fails, the error has the end of its messages.
+/// Runs a command with `input` on stdin, and returns the tail of its stdout. On failure, the error contains the tail of its stderr.
 pub(crate) fn run_with(command: &mut Command, input: Stdio) -> io::Result<String> {
     let program = command.get_program().to_string_lossy().into_owned();
     let child = command.stdin(input).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn();

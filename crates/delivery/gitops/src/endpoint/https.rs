@@ -1,4 +1,4 @@
-//! Git's protocol over HTTP, as `gitprotocol-http(5)` describes it, and the webhooks of followed branches.
+//! Git's smart HTTP protocol (`gitprotocol-http(5)`), and the webhooks of GitOps sources.
 
 use std::convert::Infallible;
 use std::io;
@@ -29,7 +29,7 @@ use crate::{GitPhase, GitRequest, GitService, Task};
 
 type HttpResponse = Response<UnsyncBoxBody<Bytes, io::Error>>;
 
-/// The longest pause of a client that sends a body or reads a response.
+/// The idle timeout for a client that is sending a body or reading a response.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 const LIMITS: Limits = Limits {
@@ -95,7 +95,7 @@ async fn handle(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Inc
         }
         Err(_) => return text(StatusCode::SERVICE_UNAVAILABLE, "the cluster is unreachable; try again"),
     };
-    // If all places are taken, the connection keeps that of a stranger, and ends soon.
+    // If all authenticated slots are taken, the connection stays in its unauthenticated slot and soon times out.
     let _ = slot.authenticate(Some(principal.name().as_ref().map_or("", |name| name.as_str())));
     let part = if request.phase == GitPhase::Advertise { "advertisement" } else { "result" };
     let kind = format!("application/x-{}-{part}", request.service.name());
@@ -108,7 +108,7 @@ async fn handle(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Inc
     let output = session.child.stdout.take();
     let received = tokio::spawn(forward_body(body, input, 2 * MAX_PACKAGE_SIZE as usize));
     tokio::spawn(session.wait());
-    // The response ends only after the request, because git shows no verdict if its upload is cut off.
+    // Finish the response only after the request, because git shows no status report if its upload is interrupted.
     let frames = futures_util::stream::unfold((output, received), |(mut output, received)| async move {
         let mut buffer = BytesMut::with_capacity(64 << 10);
         if output.as_mut()?.read_buf(&mut buffer).await.is_ok_and(|read| read > 0) {
@@ -121,7 +121,7 @@ async fn handle(endpoint: &Endpoint, slot: &ConnectionSlot, request: Request<Inc
     response.body(StreamBody::new(frames).boxed_unsync()).unwrap_or_else(|_| text(StatusCode::INTERNAL_SERVER_ERROR, ""))
 }
 
-/// Passes at most `max_size` bytes of a body to a session. Those that it no longer reads are dropped.
+/// Forwards at most `max_size` bytes of a body to a session, and discards what the session no longer reads.
 async fn forward_body(body: Incoming, mut input: Option<ChildStdin>, max_size: usize) {
     let mut body = Limited::new(body, max_size);
     while let Ok(Some(Ok(frame))) = tokio::time::timeout(STALL_TIMEOUT, body.frame()).await {
@@ -141,7 +141,7 @@ fn git_request(head: &http::request::Parts) -> Option<GitRequest> {
         ),
         Method::POST => {
             let (path, service) = head.uri.path().rsplit_once('/')?;
-            // A page in a browser cannot send this type to another site without asking it first.
+            // CSRF protection: browsers cannot send this content type cross-origin without a preflight.
             (header(CONTENT_TYPE.as_str()) == format!("application/x-{service}-request")).then_some(())?;
             (path, service, GitPhase::Rpc { gzip: header(CONTENT_ENCODING.as_str()).ends_with("gzip") })
         }

@@ -1,4 +1,4 @@
-//! The ways in. Each finds out who has connected, starts a session, and passes bytes between the two.
+//! The transports. Each authenticates the client, spawns a session, and proxies bytes between the two.
 
 mod https;
 mod rounds;
@@ -28,7 +28,7 @@ pub use self::ssh::{HostKey, serve_ssh};
 use crate::directories::remove_tree;
 use crate::{Directories, Task, Ticket, random_hex};
 
-/// The most sessions at once, and the most of one user.
+/// The maximum number of concurrent sessions, in total and per user.
 const MAX_SESSIONS: usize = 128;
 const MAX_SESSIONS_PER_USER: usize = 16;
 
@@ -41,7 +41,7 @@ pub struct Developer {
     pub token: LocalToken,
 }
 
-/// Someone who has proven an identity: a user, or else the [`Developer`].
+/// An authenticated identity: a user, or else the [`Developer`].
 #[derive(Debug, Clone)]
 struct Principal(Option<GitUser>);
 
@@ -61,13 +61,13 @@ pub struct Endpoint {
     command: Vec<OsString>,
     directories: Directories,
     sessions: ConcurrencyLimit<Option<Name>>,
-    /// Keeps a second endpoint out of the directories.
+    /// Prevents a second endpoint from using the same directories.
     _lock: std::fs::File,
 }
 
 impl Endpoint {
-    /// Creates an endpoint, and removes what sessions of an earlier one have left. Its futures must run on the main thread,
-    /// because sessions end with the thread that has started them.
+    /// Creates an endpoint and cleans up stale session directories. Its futures must run on the main thread, because a session process dies
+    /// with the thread that spawned it.
     ///
     /// # Errors
     /// Another endpoint uses the directories.
@@ -115,7 +115,7 @@ impl Endpoint {
         }
     }
 
-    /// Starts a session with these standard input, output and error.
+    /// Spawns a session with the given stdin, stdout and stderr.
     fn start(&self, principal: &Principal, task: Task, [input, output, errors]: [Stdio; 3]) -> io::Result<RunningSession> {
         let busy = || io::Error::other("too many sessions for this user or server; try again in a moment");
         let permit = self.sessions.take(principal.name()).ok_or_else(busy)?;
@@ -149,7 +149,7 @@ fn session_span(id: &str, principal: &Principal, task: &Task) -> tracing::Span {
     tracing::info_span!("git_session", id, kind, user, repository = repository.map(tracing::field::display))
 }
 
-/// A running session. It is never killed: one that has changed the cluster goes on to its verdict without its client.
+/// A session process. It is never killed: once it has changed the cluster, it must run to completion even if its client disconnects.
 struct RunningSession {
     child: Child,
     span: tracing::Span,
@@ -158,7 +158,7 @@ struct RunningSession {
 }
 
 impl RunningSession {
-    /// Waits for its end, and returns its exit code.
+    /// Waits for the process to exit, and returns its exit code.
     async fn wait(mut self) -> u8 {
         let code = self.child.wait().await.ok().as_ref().and_then(ExitStatus::code);
         tracing::debug!(parent: &self.span, exit_code = code, "git session exited");
@@ -166,7 +166,7 @@ impl RunningSession {
     }
 }
 
-/// The directory of a session, which is removed with this value.
+/// A session's temporary directory, deleted on drop.
 struct SessionDirectory(PathBuf);
 
 impl Drop for SessionDirectory {
@@ -176,7 +176,7 @@ impl Drop for SessionDirectory {
     }
 }
 
-/// A number of places, of which each owner gets only some.
+/// A concurrency limit with a total and a per-owner cap.
 #[derive(Debug, Clone)]
 struct ConcurrencyLimit<K> {
     taken: Arc<Mutex<HashMap<K, usize>>>,
@@ -184,7 +184,7 @@ struct ConcurrencyLimit<K> {
     per_owner: usize,
 }
 
-/// One of the [`ConcurrencyLimit`], which is free again when this value is dropped.
+/// A permit of a [`ConcurrencyLimit`], released on drop.
 struct Permit<K: Hash + Eq>(ConcurrencyLimit<K>, K);
 
 impl<K: Hash + Eq> ConcurrencyLimit<K> {

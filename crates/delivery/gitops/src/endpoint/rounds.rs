@@ -1,5 +1,4 @@
-//! Starts the rounds of followed branches. Every endpoint looks for those that are due, and the first one to claim a round
-//! carries it out.
+//! Schedules GitOps syncs. Every endpoint polls for due syncs, and the first to claim one runs it.
 
 use std::process::Stdio;
 use std::sync::Arc;
@@ -13,12 +12,12 @@ use super::{Endpoint, Principal, ConcurrencyLimit};
 use crate::Task;
 use crate::directories::random;
 
-/// The most rounds at once, in all and of one team.
+/// The maximum number of concurrent syncs, in total and per team.
 const MAX_CONCURRENT_SYNCS: (usize, usize) = (12, 4);
-/// The interval at which caches that nobody uses are looked for.
+/// The interval between evictions of unused caches.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(3600);
 
-/// Carries out rounds for as long as the future is awaited.
+/// Runs GitOps syncs until the future is dropped.
 pub async fn serve_rounds(endpoint: Arc<Endpoint>) {
     let rounds: ConcurrencyLimit<Option<Name>> = ConcurrencyLimit::new(MAX_CONCURRENT_SYNCS.0, MAX_CONCURRENT_SYNCS.1);
     let mut cleaned: Option<Instant> = None;

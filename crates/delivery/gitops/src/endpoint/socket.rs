@@ -1,5 +1,5 @@
-//! The socket for the system's own sshd. Its forced command says which key has logged in, and hands over its standard input,
-//! output and error. So the account of that command needs no rights of its own, but whoever can use the socket can be any user.
+//! The Unix socket for the system sshd. Its forced command reports the authenticated key and passes its stdin, stdout and stderr. The
+//! command's account therefore needs no permissions, but anyone with access to the socket can impersonate any user.
 
 use std::io::{self, IoSlice, IoSliceMut, Read as _, Write as _};
 use std::mem::MaybeUninit;
@@ -20,7 +20,7 @@ use tokio::net::{UnixListener, UnixStream};
 use super::Endpoint;
 use crate::Task;
 
-/// The largest question, in bytes.
+/// The maximum size of a request, in bytes.
 const MAX_REQUEST_SIZE: u64 = 64 << 10;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -65,7 +65,7 @@ pub async fn serve_socket(endpoint: Arc<Endpoint>, listener: UnixListener) {
                 tracing::warn!(%error, "sshd request failed");
                 1
             });
-            // The command may have been ended.
+            // The forced command may have been killed.
             let _ = stream.write_all(&[code]).await;
         });
     }

@@ -1,4 +1,4 @@
-//! The SSH server. It knows public keys and commands, and refuses terminals, forwarding and subsystems.
+//! The built-in SSH server. It supports public key authentication and commands, and rejects PTYs, forwarding and subsystems.
 
 use std::net::{IpAddr, Shutdown};
 use std::process::Stdio;
@@ -23,11 +23,11 @@ use tokio::process::ChildStdin;
 use super::{Endpoint, Principal, Permit, ConcurrencyLimit};
 use crate::Task;
 
-/// The time that a client has to log in, and after which a connection without a command is closed.
+/// The authentication timeout, and the idle timeout of a connection with no running command.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The most connections that have not logged in, in all and from one address.
+/// The maximum number of unauthenticated connections, in total and per address.
 const MAX_UNAUTHENTICATED: (usize, usize) = (1_024, 64);
-/// The most connections that have logged in, in all and of one user.
+/// The maximum number of authenticated connections, in total and per user.
 const MAX_AUTHENTICATED: (usize, usize) = (1_024, 128);
 
 /// The SSH host key of an endpoint.
@@ -59,7 +59,8 @@ pub async fn serve_ssh(endpoint: Arc<Endpoint>, listener: TcpListener, key: Host
     let mut config = Config::default();
     config.keys = vec![key.0];
     config.methods = [MethodKind::PublicKey][..].into();
-    // Every client first asks for the methods, and many try several keys. Keys cannot be guessed, so pauses protect nothing.
+    // Every client first probes for authentication methods, and many try several keys. Keys cannot be brute-forced, so a delay protects
+    // nothing.
     config.auth_rejection_time_initial = Some(Duration::ZERO);
     config.auth_rejection_time = Duration::from_millis(20);
     config.max_channels = 8;
@@ -93,7 +94,7 @@ pub async fn serve_ssh(endpoint: Arc<Endpoint>, listener: TcpListener, key: Host
 async fn serve_connection(config: Arc<Config>, stream: TcpStream, connection: Connection) -> Result<(), russh::Error> {
     stream.set_nodelay(true)?;
     let stream = stream.into_std()?;
-    // The library runs the connection in a task of its own, which only the end of the socket stops.
+    // The SSH library runs the connection in its own task, which stops only when the socket closes.
     let socket = stream.try_clone()?;
     let activity = Arc::clone(&connection.activity);
     let idle = async {
@@ -133,7 +134,7 @@ impl Activity {
     }
 }
 
-/// The place of a connection among those that the server allows.
+/// The permit that a connection holds against the connection limits.
 enum ConnectionPermit {
     Unauthenticated { _permit: Permit<IpAddr> },
     Authenticated { key: SshKey, _permit: Permit<Option<Name>> },
@@ -235,7 +236,7 @@ async fn handle_channel(endpoint: Arc<Endpoint>, key: SshKey, channel: Channel<M
         }
     };
     activity.change(1);
-    // A connection can outlast its key, or the rights that the user had when it began.
+    // Authenticate again: the key or the user's permissions may have been revoked since the connection opened.
     let started = match endpoint.identify(GitCredential::SshKey(key)).await {
         Ok(Some(principal)) => {
             endpoint.start(&principal, Task::of_command(&line, version_2), [(); 3].map(|()| Stdio::piped()))

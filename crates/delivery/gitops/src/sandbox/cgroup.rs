@@ -1,4 +1,4 @@
-//! The cgroup of a build. It counts the memory that no process has mapped, such as files in memory and buffers of sockets.
+//! The cgroup of a build. It also accounts for unmapped memory, such as tmpfs files and socket buffers.
 
 use std::fs;
 use std::io;
@@ -7,13 +7,13 @@ use std::path::PathBuf;
 use icefield_cgroup::{Cgroups, oom_kills};
 use icefield_spec::{Bytes, Cpu};
 
-/// The groups of one build; none if this process may create none. They are removed when this value is dropped.
+/// The cgroups of one build, removed on drop. Empty if this process may not create cgroups.
 pub(super) struct BuildCgroup(Vec<PathBuf>);
 
 impl BuildCgroup {
-    /// Limits a sandbox whose command has not begun. `first` is its first process.
+    /// Applies a memory limit to a sandbox before its command starts. `first` is the PID of its init process.
     pub(super) fn around(first: i32, memory: Bytes) -> io::Result<Self> {
-        // The margin lets the watchdog end most builds first, and with all their processes at once.
+        // The margin lets the watchdog act before the OOM killer in most cases, and kill all processes at once.
         let limit = Bytes::new(memory.get().saturating_add(memory.get() / 8));
         let group = Self(Cgroups::detect("git").create(&format!("build-{first}"), Cpu::from_millis(100), limit)?);
         let children = fs::read_to_string(format!("/proc/{first}/task/{first}/children"))?;
@@ -23,7 +23,7 @@ impl BuildCgroup {
         Ok(group)
     }
 
-    /// Returns true if the kernel has killed one of its processes for want of memory.
+    /// Returns true if any of its processes was OOM-killed.
     pub(super) fn was_oom_killed(&self) -> bool {
         oom_kills(&self.0) > 0
     }

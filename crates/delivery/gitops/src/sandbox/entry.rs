@@ -1,4 +1,4 @@
-//! The first program in a sandbox. It has bubblewrap's capabilities, and no code of the stranger has run yet.
+//! The sandbox entry point. It runs with bubblewrap's capabilities, before any untrusted code.
 //!
 //! It puts the command into a user namespace of its own. There the command is root, as Nix and Podman expect, but can change
 //! neither the sandbox's mounts nor its network.
@@ -19,9 +19,9 @@ use rustix::thread::{
 
 use super::Network;
 
-/// The first of the machine's users that builds run as if the endpoint is root. systemd leaves the range from here unused.
+/// The first host UID that builds are mapped to when the endpoint runs as root. systemd leaves this range unallocated.
 pub(super) const FIRST_UID: u32 = 0x7000_0000;
-/// The number of these users. Images need more than one.
+/// The number of mapped UIDs. Image builds need more than one.
 const UID_COUNT: u32 = 65_536;
 
 /// Returns the arguments of [`enter_sandbox`] that come before the command.
@@ -40,7 +40,7 @@ pub(super) fn arguments(policy: &PushPolicy, network: Network) -> Vec<String> {
     ]
 }
 
-/// Replaces this process by the sandbox's command. It must have only one thread. Returns only if that fails.
+/// Execs the sandboxed command. The process must be single-threaded. Returns only on failure.
 pub fn enter_sandbox(mut arguments: impl Iterator<Item = OsString>) -> io::Error {
     let has_users = arguments.next().is_some_and(|word| word == "users");
     let is_outside = arguments.next().is_some_and(|word| word == "outside");
@@ -52,7 +52,7 @@ pub fn enter_sandbox(mut arguments: impl Iterator<Item = OsString>) -> io::Error
 }
 
 fn prepare(has_users: bool, is_outside: bool) -> io::Result<()> {
-    // If the machine runs out of memory, the kernel is to end the build, and not a server.
+    // Make the OOM killer prefer the build over a server.
     fs::write("/proc/self/oom_score_adj", "1000")?;
     rustix::process::nice(10)?;
     // Nix and Podman make namespaces of their own. Linux allows them a /proc only if no part of this one is hidden, and Podman
@@ -76,9 +76,9 @@ fn prepare(has_users: bool, is_outside: bool) -> io::Result<()> {
     Ok(())
 }
 
-/// Makes this process the root of a new user namespace whose users own nothing on the machine.
+/// Enters a new user namespace as its root, mapped to UIDs that own nothing on the host.
 fn enter_user_namespace() -> io::Result<()> {
-    // Only a process outside of a namespace can give it more than one user.
+    // Only a process outside a user namespace can map more than one UID into it.
     let mut holder =
         Command::new("unshare").args(["--user", "cat"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
     let (mut input, mut output) = holder.stdin.take().zip(holder.stdout.take()).ok_or(io::ErrorKind::BrokenPipe)?;

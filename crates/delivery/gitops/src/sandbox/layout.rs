@@ -1,4 +1,4 @@
-//! The arguments of bubblewrap: what a sandbox sees of the machine.
+//! The bubblewrap arguments, which determine what a sandbox sees of the host.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -11,7 +11,7 @@ use rustix::process::geteuid;
 use super::entry::FIRST_UID;
 use super::{Network, Sandbox};
 
-/// The directories with the machine's programs. Some are links.
+/// The host's binary and library directories. Some are symlinks.
 const PROGRAMS: [&str; 7] = ["/usr", "/bin", "/sbin", "/lib", "/lib32", "/lib64", "/libx32"];
 
 /// The parts of `/etc` that programs need. The rest may have secrets.
@@ -47,7 +47,7 @@ pub(super) fn command(sandbox: &Sandbox<'_>, network: Network) -> io::Result<Com
     let mut layout = Layout(Command::new("bwrap"));
     layout.0.env_clear().env("PATH", &sandbox.settings.search_path).envs(sandbox.settings.variables.iter().cloned());
     layout.add(["--unshare-pid", "--unshare-ipc", "--unshare-uts", "--unshare-cgroup-try", "--hostname", "build"]);
-    // The entry needs the capabilities, and gives them up.
+    // The entry point needs these capabilities, and then drops them.
     layout.add(["--die-with-parent", "--new-session", "--cap-add", "ALL"]);
     if !is_root {
         layout.add(["--unshare-user", "--uid", "0", "--gid", "0"]);
@@ -100,7 +100,7 @@ impl Layout {
     }
 
     fn bind(&mut self, kind: &str, outside: &Path, inside: impl AsRef<Path>) {
-        // Otherwise only root could pass through the directories above it.
+        // Otherwise only root could traverse its parent directories.
         let inside = inside.as_ref();
         for directory in inside.ancestors().skip(1).collect::<Vec<_>>().into_iter().rev().skip(1) {
             self.0.args(["--perms", "0755", "--dir"]).arg(directory);

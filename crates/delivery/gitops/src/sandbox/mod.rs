@@ -1,15 +1,15 @@
-//! The sandbox in which a stranger's files are evaluated and built.
+//! The sandbox in which untrusted code is evaluated and built.
 //!
 //! Bubblewrap gives it namespaces of its own, and a file system with the machine's programs and three directories:
 //!
 //! | path | content |
 //! |---|---|
-//! | `/source` | the commit's files, read-only |
-//! | `/work` | what the builds of this team keep: their Nix store, their images |
-//! | `/tmp` | what this build alone has |
+//! | `/source` | the checkout, read-only |
+//! | `/work` | the team's persistent build cache: its Nix store and images |
+//! | `/tmp` | scratch space for this build |
 //!
-//! It has no socket of a Nix daemon or of Podman, and no certificate. `entry` takes the last privileges away, and `watchdog` ends
-//! a build that exceeds its limits. All processes end with the first one, because they have their own process namespace.
+//! It has no Nix daemon socket, Podman socket or certificate. `entry` drops the remaining privileges, and `watchdog` kills a build that
+//! exceeds its limits. It has its own PID namespace, so all processes die with PID 1.
 
 mod entry;
 mod cgroup;
@@ -38,9 +38,9 @@ use crate::directories::remove_tree;
 pub enum Network {
     /// No network.
     None,
-    /// Other machines, by `slirp4netns`. Neither this machine's loopback addresses nor a cloud's metadata service are reached.
+    /// Outbound access through `slirp4netns`. The host's loopback addresses and the cloud metadata service are blocked.
     Outside,
-    /// This machine's own network.
+    /// The host network.
     Host,
 }
 
@@ -75,7 +75,7 @@ pub struct Sandbox<'a> {
     pub work: &'a Path,
     /// The directory that is `/tmp`. It is created.
     pub scratch: &'a Path,
-    /// The flag that ends it.
+    /// The cancellation flag.
     pub stop: &'a AtomicBool,
 }
 
@@ -85,8 +85,8 @@ impl Sandbox<'_> {
     /// The hidden subcommand that is the first process inside.
     pub const ENTRY: &'static str = "sandbox-entry";
 
-    /// Runs `command` with `input`. `on_line` gets each line of its standard error, and `read` its standard output. Returns the
-    /// result of `read`, and true if the command has succeeded. No process of it is left then.
+    /// Runs `command` with `input` on stdin. `on_line` receives each stderr line, and `read` consumes stdout. Returns the result of `read`,
+    /// and true if the command succeeded. No sandboxed process outlives the call.
     ///
     /// # Errors
     /// The sandbox does not start, exceeds a limit or is stopped.
@@ -137,7 +137,7 @@ impl Sandbox<'_> {
     }
 }
 
-/// Passes on the lines of a build, up to a limit. A build that writes more goes on unseen.
+/// Forwards build output up to a limit, then discards the rest without stopping the build.
 fn forward_lines(stderr: impl Read, on_line: &(dyn Fn(&str) + Sync)) {
     const MAX_LINE_LEN: u64 = 4 << 10;
     const MAX_OUTPUT: u64 = 16 << 20;
@@ -151,7 +151,7 @@ fn forward_lines(stderr: impl Read, on_line: &(dyn Fn(&str) + Sync)) {
     let _ = io::copy(&mut reader.into_inner(), &mut io::sink());
 }
 
-/// Gives the network namespace of a process its way out.
+/// Gives the network namespace of a process outbound connectivity.
 fn connect(process: i32, search_path: &OsString) -> Result<(KillOnDrop, io::PipeWriter), PushError> {
     let (mut ready, signals) = io::pipe()?;
     let (ends, alive) = io::pipe()?;
@@ -181,13 +181,13 @@ struct KillOnDrop(Child);
 
 impl Drop for KillOnDrop {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // It may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// The process with the number 1 inside. It ends only after all others.
+/// PID 1 of the sandbox, which exits only after all other processes.
 struct InitProcess {
     id: i32,
     handle: OwnedFd,
@@ -201,14 +201,14 @@ impl InitProcess {
         Ok(Self { id, handle: pidfd_open(process, PidfdFlags::empty())? })
     }
 
-    /// Returns true if it has ended, and waits for that for at most `milliseconds`.
+    /// Waits up to `milliseconds` for the process to exit. Returns true if it has.
     fn has_exited(&self, milliseconds: i64) -> bool {
         let limit = rustix::time::Timespec { tv_sec: 0, tv_nsec: milliseconds * 1_000_000 };
         poll(&mut [PollFd::new(&self.handle, PollFlags::IN)], Some(&limit)).is_ok_and(|ready| ready > 0)
     }
 
     fn end(&self) {
-        // It may have ended by itself.
+        // It may have exited already.
         let _ = pidfd_send_signal(&self.handle, Signal::KILL);
         while !self.has_exited(100) {}
     }

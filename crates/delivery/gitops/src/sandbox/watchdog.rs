@@ -1,4 +1,4 @@
-//! Measures a sandbox from outside, and ends it at a limit.
+//! Monitors a sandbox's resource usage from outside, and kills it when it exceeds a limit.
 //!
 //! Not every endpoint may create a cgroup, and disk quotas need a file system that not every server has.
 
@@ -19,8 +19,8 @@ use crate::PushError;
 
 /// The time between two measurements of memory and processes, in milliseconds.
 const INTERVAL: i64 = 50;
-/// The free memory and disk space of the machine, in bytes, below which no build goes on. This also ends a build that hides what
-/// it uses, in a file system in memory or in deleted files.
+/// The host's minimum free memory and disk space, in bytes; below it, builds are killed. This also catches a build that hides its usage in
+/// a tmpfs or in deleted files.
 const MEMORY_RESERVE: u64 = 128 << 20;
 const DISK_RESERVE: u64 = 512 << 20;
 
@@ -42,7 +42,7 @@ impl<'a> Watchdog<'a> {
         self.is_disk_exceeded.load(Ordering::Relaxed)
     }
 
-    /// Waits until the sandbox has ended by itself. Returns an error as soon as it must be ended.
+    /// Waits for the sandbox to exit. Returns an error as soon as it must be killed.
     pub(super) fn watch<'s>(&'s self, scope: &'s Scope<'s, '_>, first: &'s InitProcess) -> Result<(), PushError> {
         // Measuring a large Nix store takes seconds, which the other limits must not wait for.
         scope.spawn(|| {
@@ -89,7 +89,7 @@ impl<'a> Watchdog<'a> {
         })
     }
 
-    /// Returns the resource that the machine has too little of.
+    /// Returns the resource that the host is running out of, if any.
     fn exhausted_resource(&self) -> Option<&'static str> {
         let disk = rustix::fs::statvfs(self.sandbox.work).ok().map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
         let memory = procfs::Meminfo::current().ok().and_then(|memory| memory.mem_available);
@@ -97,9 +97,9 @@ impl<'a> Watchdog<'a> {
         is_below(disk, DISK_RESERVE).then_some("disk space").or(is_below(memory, MEMORY_RESERVE).then_some("memory"))
     }
 
-    /// Adds up the files of the sandbox, unless `is_cancelled` says so on the way.
+    /// Measures the sandbox's disk usage, stopping early once `is_cancelled` returns true.
     fn measure_disk(&self, is_cancelled: impl Fn() -> bool) {
-        /// The least that an entry counts, so that the number of files is limited, too.
+        /// The minimum size charged per entry, which also bounds the number of files.
         const ENTRY: u64 = 4 << 10;
         let mut directories: Vec<PathBuf> = [self.sandbox.work, self.sandbox.scratch].map(Path::to_owned).into();
         let mut bytes = self.deleted_bytes();

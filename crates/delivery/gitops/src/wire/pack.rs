@@ -1,7 +1,7 @@
 //! The limits of a pack, which are checked while it arrives. The format is that of `gitformat-pack(5)`.
 //!
-//! A few bytes of a pack can stand for gigabytes, by compression or by deltas that copy their base again and again. Each entry
-//! says how large it becomes, so such a pack is refused before git spends any time or memory on it.
+//! A few bytes of a pack can expand to gigabytes, through compression or deltas that copy their base repeatedly. Each entry states its
+//! expanded size, so such bombs are rejected before git spends time or memory on them.
 
 use std::io::{self, BufRead, Write};
 
@@ -19,7 +19,7 @@ const MAX_DELTA_SIZE: u64 = 100 << 20;
 /// The largest commit, tree or tag, in bytes.
 const MAX_METADATA_SIZE: u64 = 16 << 20;
 
-/// A limit on the bytes that the received ones may become: an allowance, a factor, and a ceiling.
+/// An expansion limit: a base allowance, a ratio to the received bytes, and a ceiling.
 struct Budget(u64, u64, u64);
 
 /// The limit for decompression. Source code shrinks to a fifth, and zeros to a thousandth.
@@ -144,7 +144,7 @@ impl PackReader<'_> {
     }
 }
 
-/// Reads a number of at most 56 bits, seven to a byte with the lowest first.
+/// Reads a little-endian base-128 varint of at most 56 bits.
 fn number(mut next: impl FnMut() -> Result<u8, PushError>) -> Result<u64, PushError> {
     let mut number = 0;
     for shift in (0..56).step_by(7) {

@@ -1,13 +1,13 @@
-//! Packets: four hexadecimal digits with the length, themselves included, and then the data.
+//! The pkt-line format: a length of four hex digits, which includes itself, followed by the payload.
 
 use std::io::Read;
 
 use crate::PushError;
 
-/// The packet that ends a list.
+/// The flush-pkt, which terminates a list.
 pub(crate) const FLUSH: &[u8] = b"0000";
 
-/// The most data in a packet that is sent, in bytes. The protocol allows a little more.
+/// The maximum payload of a sent packet, in bytes. The protocol allows slightly more.
 pub(super) const MAX_PAYLOAD: usize = 60_000;
 
 /// Returns the packet with `data`, which has at most [`MAX_PAYLOAD`] bytes.

@@ -7,18 +7,18 @@ use parking_lot::Mutex;
 
 use super::packet::{FLUSH, MAX_PAYLOAD, packet};
 
-/// The interval of empty packets. They keep proxies from closing the connection, and fail soon after the client has gone.
+/// The keepalive interval. Empty packets stop proxies from closing the connection, and quickly detect a disconnected client.
 const KEEP_ALIVE: Duration = Duration::from_millis(200);
 
 const REPORT: u8 = 1;
 const MESSAGES: u8 = 2;
 
-/// The response to a push on standard output: lines that git shows after `remote:`, and at last the verdicts.
+/// The response to a push on stdout: sideband messages, which git prefixes with `remote:`, followed by the status report.
 #[derive(Debug, Clone)]
 pub struct Progress {
-    /// True if the client takes lines beside the verdicts.
+    /// True if the client supports sideband messages.
     has_sideband: bool,
-    /// True once the verdicts are sent. Locked while something is written.
+    /// True once the status report is sent. The mutex also serializes writes.
     is_finished: Arc<Mutex<bool>>,
     /// Set when the client has gone.
     stop: Arc<AtomicBool>,
@@ -38,14 +38,14 @@ impl Progress {
         progress
     }
 
-    /// Shows text to the pusher. It must not contain control characters of strangers.
+    /// Shows a message to the pusher. Control characters must already be stripped from untrusted text.
     pub fn say(&self, text: &str) {
         if self.has_sideband {
             self.write(&in_band(MESSAGES, format!("{}\n", text.trim_end()).as_bytes()), false);
         }
     }
 
-    /// Sends the verdicts, which end the response.
+    /// Sends the status report, which completes the response.
     pub(crate) fn finish(&self, report: &[u8]) {
         match self.has_sideband {
             true => self.write(&[&in_band(REPORT, report), FLUSH].concat(), true),

@@ -1,4 +1,4 @@
-//! The list of branches that a server offers, the changes that a client asks for, and the verdicts.
+//! The ref advertisement, the client's update commands, and the status report.
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -8,7 +8,7 @@ use icefield_api::{BranchName, CommitId, Line, Repository};
 use super::packet::{FLUSH, packet, read_line};
 use crate::PushError;
 
-/// The id that stands for no commit.
+/// The all-zero object ID, which means no commit.
 const ZERO_ID: &str = "0000000000000000000000000000000000000000";
 /// With `no-thin`, a pack needs no other one, so it can be stored as it has arrived.
 const CAPABILITIES: &str =
@@ -16,7 +16,7 @@ const CAPABILITIES: &str =
 /// The most branches, options and shallow commits of one push, each.
 const MAX_ITEMS: usize = 100;
 
-/// Returns the first message of a server that takes a push.
+/// Returns the ref advertisement for a push.
 pub(crate) fn advertisement(repository: &Repository) -> Vec<u8> {
     let mut lines: Vec<String> =
         repository.branches.iter().map(|(branch, commit)| format!("{commit} refs/heads/{branch}")).collect();
@@ -28,7 +28,7 @@ pub(crate) fn advertisement(repository: &Repository) -> Vec<u8> {
     lines.into_iter().flat_map(|line| packet(line + "\n")).chain(FLUSH.iter().copied()).collect()
 }
 
-/// The change of one reference that a client asks for.
+/// A ref update that a client requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RefUpdate {
     /// The reference as the client has named it: `refs/heads/main`.
@@ -52,7 +52,7 @@ impl RefUpdate {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum RefStatus {
     Moved,
-    /// It would have worked, and was only to be tried.
+    /// A dry run that would have succeeded.
     DryRun,
     Refused(String),
 }
@@ -61,7 +61,7 @@ pub(crate) enum RefStatus {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct UpdateRequest {
     pub(crate) updates: Vec<RefUpdate>,
-    /// The commits whose parents the client lacks.
+    /// The client's shallow commits.
     pub(crate) shallow: BTreeSet<CommitId>,
     /// The values of `git push -o`.
     pub(crate) options: Vec<String>,
@@ -116,13 +116,13 @@ impl UpdateRequest {
         self.updates.iter().any(|update| update.to.is_some())
     }
 
-    /// Returns the message with a verdict for each update.
+    /// Returns the status report, with an entry per ref update.
     pub(crate) fn report(&self, statuses: &[RefStatus]) -> Vec<u8> {
         let mut lines = vec!["unpack ok".to_owned()];
         for (RefUpdate { name, .. }, verdict) in self.updates.iter().zip(statuses) {
             match verdict {
                 RefStatus::Moved => lines.push(format!("ok {name}")),
-                // Under another name, git does not take it for the branch's new commit.
+                // Report a different ref name, so that git does not update its remote-tracking branch.
                 RefStatus::DryRun if self.has("report-status-v2") => {
                     let tried = name.replacen("refs/heads/", "refs/dry-run/", 1);
                     lines.extend([format!("ok {name}"), format!("option refname {tried}")]);

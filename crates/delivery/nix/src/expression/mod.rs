@@ -30,11 +30,11 @@ pub(crate) struct Writer<'a> {
     pub(crate) nix: &'a Nix,
     /// The revisions of the remote flakes that have been used in this run.
     pub(crate) locked: LockFile,
-    /// The flakes of this machine that have been used in this run, by URL.
+    /// The local flakes used in this run, by URL.
     local: BTreeMap<String, FlakeMetadata>,
     /// The expression for the program `icefield`, once that is in the store.
     icefield_binary: Option<String>,
-    /// The files and directories of this machine that the current expression takes whole.
+    /// The local files and directories that the current expression imports in full.
     pub(crate) sources: Vec<PathBuf>,
     /// The flakes that the current expression uses.
     flakes: Vec<String>,
@@ -194,7 +194,7 @@ impl<'a> Writer<'a> {
         Ok(url)
     }
 
-    /// Returns the URL of the flake beside the declaration, if there is one.
+    /// Returns the URL of the flake in the project directory, if any.
     fn project(&mut self) -> Result<Option<String>, NixError> {
         let directory = &self.scope.directory;
         directory.join(FLAKE).exists().then(|| self.local_flake(directory)).transpose()

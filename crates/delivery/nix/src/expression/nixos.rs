@@ -15,7 +15,7 @@ macro_rules! shipped {
     ($($name:literal),*) => { [$(($name, include_str!(concat!("../../../../../nix/", $name)))),*] };
 }
 
-/// The files of the repository's directory `nix` that systems are made of.
+/// The NixOS modules embedded from the repository's `nix` directory.
 const SHIPPED: [(&str, &str); 10] = shipped![
     "base.nix",
     "container-init.sh",

@@ -5,7 +5,7 @@ use serde_json::json;
 
 use crate::project::{Project, derivation, nix};
 
-/// Checking or planning a stranger's file must not reveal what is on the disk.
+/// Checking or planning an untrusted file must not leak local files.
 #[test]
 fn expressions_read_nothing_outside_of_their_directory() {
     let mut project = Project::new();

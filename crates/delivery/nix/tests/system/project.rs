@@ -11,7 +11,7 @@ use icefield_spec::Spec;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-/// A directory with a declaration, and a store.
+/// A project directory with its own store.
 pub(crate) struct Project {
     pub(crate) directory: TempDir,
     pub(crate) nix: Nix,

@@ -1,4 +1,4 @@
-//! The correction of a clock that is too wrong for TLS, as after years in a cupboard.
+//! Corrects a clock that is too skewed for TLS, as on a machine that was powered off for years.
 
 use std::io;
 use std::time::{Duration, UNIX_EPOCH};
@@ -13,10 +13,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::system::{Context as _, now};
 
-/// The time that a server has to answer.
+/// The request timeout per server.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The largest error of a clock that is left to NTP.
+/// The maximum skew that is left for NTP to correct.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(1_800);
 
 /// A comparison of this machine's clock with those of its cluster's servers.
@@ -24,9 +24,9 @@ const MAX_CLOCK_SKEW: Duration = Duration::from_secs(1_800);
 pub struct ClockCheck {
     /// The URLs of the servers.
     pub servers: Vec<String>,
-    /// The CA that proves them.
+    /// The fingerprint of the CA that authenticates them.
     pub authority: Fingerprint,
-    /// A time that has passed. A server whose certificate had ended by then is not believed.
+    /// A lower bound on the current time. A server whose certificate had expired by then is not trusted.
     pub earliest: Timestamp,
 }
 
@@ -34,7 +34,7 @@ impl ClockCheck {
     /// Sets the clock to a server's time, if they differ by more than half an hour.
     ///
     /// # Errors
-    /// No server tells the time, or the clock cannot be set.
+    /// No server is reachable, or the clock cannot be set.
     pub async fn correct(&self) -> io::Result<()> {
         let time = self.server_time().await.ok_or_else(|| io::Error::other("cannot get the time from any server"))?;
         let error = Duration::from_millis(time.millis().abs_diff(now().millis()));

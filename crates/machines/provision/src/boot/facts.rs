@@ -27,7 +27,7 @@ pub(super) fn measure(data: &Path, seed: &Seed) -> io::Result<MachineFacts> {
     })
 }
 
-/// Rounds the usable memory up to the size that was probably bought. The kernel and the firmware keep some percent of it.
+/// Rounds usable memory up to the nominal size. The kernel and firmware reserve a few percent.
 fn installed(usable: u64) -> u64 {
     usable.next_multiple_of((usable.next_power_of_two() / 8).max(1))
 }

@@ -20,12 +20,12 @@ const PKI: &str = "/etc/kubernetes/pki";
 /// The file that the kubelet writes once it has its certificate.
 const KUBELET_CONF: &str = "/etc/kubernetes/kubelet.conf";
 
-/// The checks before a run refuse the files of an earlier attempt, and those of `init` pull images that are not used: the control
-/// plane is units of systemd, and not pods.
+/// Skip the preflight checks: they reject files from an earlier attempt, and for `init` they pull unused images, since the control plane
+/// runs as systemd units, not pods.
 const INIT: [&str; 2] = ["init", "--skip-phases=preflight,etcd,control-plane,wait-control-plane,show-join-command"];
 const JOIN: [&str; 2] = ["join", "--skip-phases=preflight"];
 
-/// A machine that is to serve Kubernetes.
+/// The inputs for running kubeadm on this machine.
 pub(super) struct KubeadmRun<'a> {
     pub(super) seed: &'a Seed,
     pub(super) kubernetes: &'a KubernetesSeed,
@@ -35,7 +35,7 @@ pub(super) struct KubeadmRun<'a> {
 }
 
 impl KubeadmRun<'_> {
-    /// Founds or joins the cluster, unless the machine has done that. Returns true if it has just now. `data` is a directory of its own.
+    /// Runs `kubeadm init` or `join`, unless that is already done. Returns true if it ran. `data` is its state directory.
     pub(super) fn once(&self, data: &Path) -> io::Result<bool> {
         let done = data.join("kubeadm.done");
         let file = data.join("kubeadm.yaml");

@@ -1,7 +1,7 @@
 //! The steps from a machine's boot to the start of its agent.
 //!
-//! [`Boot::attempt`] takes all of them, and can be repeated until it succeeds: the network, the seed or the servers may come
-//! minutes later. A machine that has joined with its present seed needs no server for any step.
+//! [`Boot::attempt`] runs all of them and is safe to retry, since the network, seed or servers may appear minutes later. A machine that
+//! already joined with its current seed boots without contacting a server.
 
 mod address;
 mod clock;
@@ -28,22 +28,22 @@ use self::step::{BootStep, Membership};
 use crate::seed::Seed;
 use crate::system::{Context as _, now, read_small};
 
-/// The settings of a machine that joins by its seed.
+/// The settings for joining a machine from its seed.
 #[derive(Debug, Clone)]
 pub struct Boot {
-    /// The file with the seed; `None` to look wherever a machine can get one.
+    /// The seed file; `None` to try all seed sources.
     pub seed: Option<PathBuf>,
     /// The agent's directory.
     pub data: PathBuf,
     /// The address for replicas; `None` for that of the seed, or else the one that leads to the servers.
     pub address: Option<IpAddr>,
-    /// True if the machine's host name, network, SSH keys and clock are set.
+    /// True to configure the hostname, network, SSH keys and clock.
     pub configures_host: bool,
     /// The directory in which the kernel shows the machine's DMI data.
     pub dmi: PathBuf,
 }
 
-/// A machine that belongs to its cluster, with everything that its agent must be told.
+/// A joined machine, with the settings for its agent.
 #[derive(Debug, Clone)]
 pub struct Booted {
     /// The node's name.
@@ -54,7 +54,7 @@ pub struct Booted {
     pub servers: Vec<String>,
     /// True if the machine has joined just now.
     pub is_new: bool,
-    /// The check that must go on beside the agent, because the clock is wrong and no server has told the time yet.
+    /// A clock check to keep retrying alongside the agent, if the clock is wrong and no server has responded yet.
     pub clock: Option<ClockCheck>,
 }
 
@@ -63,12 +63,12 @@ pub struct Booted {
 pub enum JoinedCluster {
     /// It is a node, and its agent must be started.
     Icefield(Booted),
-    /// It serves Kubernetes under this name, and needs nothing more of Icefield.
+    /// It is a Kubernetes node with this name, and runs no Icefield agent.
     Kubernetes(Name),
 }
 
 impl JoinedCluster {
-    /// The exit code with which the unit of an image ends for good on a Kubernetes machine.
+    /// The exit code that tells systemd not to restart the unit on a Kubernetes machine.
     pub const NO_AGENT: u8 = 6;
 }
 
@@ -95,14 +95,14 @@ pub enum BootError {
 }
 
 impl BootError {
-    /// Returns true if the cluster has refused the machine, so that only a person can change the outcome.
+    /// Returns true if the cluster rejected the machine, so that retrying needs operator action.
     pub fn is_refusal(&self) -> bool {
         matches!(self, Self::Join(JoinError::Refused { source, .. })
             if matches!(**source, icefield_client::ClientError::Rejected(_)) && !source.is_transient())
     }
 }
 
-/// The circumstances of the last boot, in the agent's directory.
+/// A record of the last boot, stored in the agent's data directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct BootRecord {
     /// The seed's instance id.
@@ -113,7 +113,7 @@ struct BootRecord {
 }
 
 impl Boot {
-    /// Takes the steps that are left until the agent can start.
+    /// Runs the remaining steps before the agent can start.
     ///
     /// # Errors
     /// One of them is not possible yet.
@@ -184,7 +184,7 @@ impl Boot {
         Ok(Booted { node, address, servers: seed.servers, is_new, clock })
     }
 
-    /// Carries out a course. Returns true if the machine has a new identity.
+    /// Executes a boot step. Returns true if the machine has a new identity.
     async fn execute(&self, step: BootStep, seed: &Seed, token: &JoinToken) -> Result<bool, BootError> {
         let outcome = match step {
             BootStep::Stay => return Ok(false),
@@ -210,7 +210,7 @@ impl Boot {
             let _ = check.correct().await;
         }
         fs::create_dir_all(directory).context(format_args!("create {}", directory.display()))?;
-        // A repeated request gets the same name. So the copies of a disk that was about to join must each make their own.
+        // A retried join request gets the same name, so each clone of a disk that was mid-join must generate its own request.
         let mark = directory.join("joining-on");
         let hardware = facts::hardware(&self.dmi).unwrap_or_default();
         if !fs::read_to_string(&mark).is_ok_and(|known| known == hardware) {

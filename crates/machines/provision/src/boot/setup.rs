@@ -1,4 +1,4 @@
-//! The machine's own settings that a seed gives. cloud-init may have made some of them already, and images without it have none.
+//! Applies the host settings of a seed. cloud-init may have applied some already, but not every image has it.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, Write as _};
@@ -20,7 +20,7 @@ const KEYS_MARKER_FILE: &str = "/etc/icefield/keys-of";
 /// The file with further options for the serial console's login. Images of a root file system read it.
 const CONSOLE_FILE: &str = "/run/icefield-console";
 
-/// Makes the settings that need no cluster. Keys are written once for each seed, so that a person can change them later.
+/// Applies the settings that need no cluster. Keys are written once per seed, so that later manual changes persist.
 pub(super) fn before_joining(seed: &Seed) -> io::Result<()> {
     if let Some(node) = &seed.node {
         set_host_name(node)?;

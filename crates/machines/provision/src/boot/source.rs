@@ -1,4 +1,4 @@
-//! The places in which a machine finds its seed.
+//! Seed discovery.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use super::{Boot, BootError};
 use crate::seed::{CREDENTIAL, SEED_FILE, Seed, SeedDirectory};
 use crate::system::{Context as _, read_small};
 
-/// The time that the seed's server has to answer.
+/// The request timeout for the seed server.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The sources of one machine.
@@ -40,7 +40,7 @@ impl SeedSources {
         }
     }
 
-    /// Returns the seed. It is fetched if cloud-init has not done that: there is none, or it gave up before the network came.
+    /// Returns the seed, fetching it if cloud-init is absent or gave up before the network was up.
     pub(super) async fn find(&self) -> Result<Seed, BootError> {
         if let Some(seed) = self.credential.as_deref().map(read).transpose()?.flatten() {
             return Ok(seed);
@@ -58,8 +58,8 @@ impl SeedSources {
         }
     }
 
-    /// Keeps a copy of the seed that the machine has joined with, and then tells its server that it need not hand it out any more.
-    /// That server may be gone, so a failure to reach it is only logged.
+    /// Saves a copy of the seed after joining, then tells the seed server to stop serving it. That server may be gone, so a failure to
+    /// reach it is only logged.
     pub(super) async fn spend(&self, seed: &Seed) -> io::Result<()> {
         write_private(&self.copy, seed.to_json().as_bytes()).context("save the seed")?;
         let Some((url, _)) = &self.url else { return Ok(()) };

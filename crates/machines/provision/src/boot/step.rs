@@ -1,4 +1,4 @@
-//! The decision which node a disk is, now that it has booted with a seed.
+//! Decides at boot whether a machine keeps, renews or replaces the node identity on its disk.
 
 use std::path::Path;
 
@@ -33,18 +33,18 @@ impl Membership {
     }
 }
 
-/// The next step of a machine towards its cluster.
+/// The action that a machine takes at boot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum BootStep {
-    /// It stays the node that it is, without asking a server.
+    /// Keep the current identity, without contacting a server.
     Stay,
-    /// It joins for the first time.
+    /// Join for the first time.
     Join,
-    /// It has a new token, perhaps because it was removed. It asks for its own name with that, and otherwise stays.
+    /// Rejoin under the same name with a new token, for example after removal. Keep the identity if that fails.
     Rejoin,
-    /// Its disk is that of another node. It waits until it has joined as the right one.
+    /// The disk holds another node's identity. Retry until joined as the right node.
     Replace,
-    /// Its disk is on other hardware, and so probably a copy. It joins as a new node; if that is refused, it has only moved.
+    /// The hardware changed, so the disk is probably a clone. Join as a new node; if that is rejected, assume that the disk was only moved.
     ReplaceIfAdmitted,
 }
 

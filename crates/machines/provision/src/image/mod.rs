@@ -12,7 +12,7 @@ pub use self::root::RootImage;
 /// The format of an image.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Format {
-    /// The name by which people choose it.
+    /// The user-facing name.
     pub name: &'static str,
     /// The name of the disk's file; `None` for machines that boot by network.
     pub disk: Option<&'static str>,

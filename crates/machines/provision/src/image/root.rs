@@ -18,7 +18,7 @@ pub struct RootImage<'a> {
     pub root: &'a Path,
     /// The program `icefield` for the machines.
     pub program: &'a Path,
-    /// The files that keep the machines' time, each with its path below `/etc`. Units among them are enabled.
+    /// The time synchronization files, with paths relative to `/etc`. Units among them are enabled.
     pub time: &'a [(String, String)],
     /// The image's format.
     pub format: Format,
@@ -75,7 +75,7 @@ fn hash_of_root(root: &Path) -> io::Result<blake3::Hash> {
     match fs::metadata(root)? {
         found if found.is_file() => hash_of(File::open(root)?),
         found if found.is_dir() => {
-            // Times are left out, so that a copy of the directory is the same input.
+            // Ignore timestamps, so that a copy of the directory hashes the same.
             let mut tar = Command::new("tar");
             tar.args(["-c", "--sort=name", "--mtime=@0", "--pax-option=exthdr.name=%d/%f,delete=atime,delete=ctime"]);
             tar.args(["--xattrs", "--xattrs-include=security.capability", "--numeric-owner", "--one-file-system"]);

@@ -45,7 +45,7 @@ impl Program {
         Ok(Self { path: path.to_owned(), sha256: hash().context(format_args!("read {}", path.display()))? })
     }
 
-    /// Copies the program beside [`PROGRAM`] with the ending `.new`, and checks that it is whole and runs there.
+    /// Copies the binary to [`PROGRAM`] with the suffix `.new`, verifies its checksum, and checks that it runs.
     pub(super) fn stage(&self, shell: &Shell) -> io::Result<()> {
         let script = format!(
             r#"mkdir -p "$(dirname {PROGRAM})"; rm -f {PROGRAM}.new; cat > {PROGRAM}.new; chmod 755 {PROGRAM}.new; sync {PROGRAM}.new
@@ -58,12 +58,12 @@ impl Program {
     }
 }
 
-/// The state of a machine before anything is installed or replaced.
+/// Facts gathered from a machine before an install or upgrade.
 #[derive(Debug, Clone, Default)]
 pub struct HostFacts {
     /// The first part of its host name.
     pub host_name: String,
-    /// Its addresses, without those of loopback, links and bridges of containers.
+    /// Its addresses, excluding loopback, link-local and container bridge addresses.
     pub addresses: Vec<IpAddr>,
     /// True if systemd runs it.
     pub has_systemd: bool,
@@ -77,7 +77,7 @@ pub struct HostFacts {
     pub units: Vec<&'static str>,
     /// The name of the server that has joined from this machine; empty if its unit does not tell.
     pub server: Option<String>,
-    /// True if that server has had a seat in its cluster. An interrupted installation may have left it with only a certificate.
+    /// True if that server has been a Raft member. An interrupted installation may have left only a certificate.
     pub server_has_state: bool,
     /// True if that server has exited because it was removed from its cluster.
     pub server_was_removed: bool,
@@ -100,7 +100,7 @@ pub struct HostFacts {
 }
 
 impl HostFacts {
-    /// Looks at a machine, and changes nothing.
+    /// Gathers the facts of a machine without changing it.
     ///
     /// # Errors
     /// It cannot be reached, or not as root.
@@ -169,8 +169,8 @@ impl HostFacts {
         self.running.contains(&HEXLOWER.encode(digest(&SHA256, unit.text.as_bytes()).as_ref()))
     }
 
-    /// Returns the address for the cluster's traffic: the only private one of IPv4, or else the only one of IPv4 or at all. Returns
-    /// `None` if a person has to choose.
+    /// Picks the cluster address: the only private IPv4 address, else the only IPv4 address, else the only address. Returns `None` if the
+    /// choice is ambiguous.
     pub fn address(&self) -> Option<IpAddr> {
         let kinds: [fn(&IpAddr) -> bool; 3] =
             [|address| matches!(address, IpAddr::V4(v4) if v4.is_private()), IpAddr::is_ipv4, |_| true];

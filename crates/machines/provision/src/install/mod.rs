@@ -1,4 +1,4 @@
-//! The program on an ordinary Linux machine with systemd: its installation and its replacement.
+//! Installs and upgrades Icefield on any Linux machine with systemd.
 //!
 //! Everything is a script for a [`Shell`], so it is the same on this machine and by SSH.
 

@@ -1,7 +1,7 @@
 //! Installation on NixOS, whose `/etc/systemd/system` is read-only, and whose activation deletes undeclared users.
 //!
-//! The units go into a directory of lower priority. Those of `nix/module.nix` hide them once the node runs its base, and they are
-//! back if it returns to its old system. Both have the same arguments.
+//! The units go into a lower-priority directory. Those of `nix/module.nix` shadow them once the node runs its base, and they take effect
+//! again if it rolls back to its old system. Both use the same arguments.
 
 use std::io;
 use std::path::Path;
@@ -60,7 +60,7 @@ pub(super) fn disable(unit: &str) -> String {
     )
 }
 
-/// Copies the libraries of a program that Nix has built into the machine's store, and keeps them there.
+/// Copies the closure of a Nix-built binary to the machine's store, and adds a GC root.
 pub(super) fn copy_closure(program: &Program, shell: &Shell) -> io::Result<()> {
     let file = program.path.canonicalize()?;
     let Some(package) = file.ancestors().find(|above| above.parent() == Some(Path::new("/nix/store"))) else {

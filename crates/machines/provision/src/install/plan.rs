@@ -7,10 +7,10 @@ use icefield_spec::Name;
 use super::unit::{SERVER_USER, first_start_file};
 use super::{AGENT_DATA, PACKAGED, PROGRAM, Program, SERVER_DATA, Shell, HostFacts, Unit, nixos};
 
-/// The time that a server or an agent has to join, in seconds.
+/// The timeout for a server or agent to join, in seconds.
 const JOIN_TIMEOUT_SECS: u32 = 120;
 
-/// The parts of Icefield that a machine is to run.
+/// The desired installation on one machine.
 #[derive(Debug, Clone)]
 pub struct Installation {
     /// The name of its server and of its node.
@@ -35,7 +35,7 @@ pub struct Installation {
     pub program: Program,
 }
 
-/// One change of a machine. Each can be repeated.
+/// One idempotent installation step.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
     /// Stops and disables the server and its git endpoint, and renames the server's data directory.
@@ -46,28 +46,28 @@ pub enum Step {
     CreateUser,
     /// Writes a unit.
     WriteUnit(Unit),
-    /// Starts the server, now and at every boot.
+    /// Enables and starts the server.
     StartServer,
-    /// Starts the git endpoint, now and at every boot.
+    /// Enables and starts the git endpoint.
     StartGit,
-    /// Starts the agent, now and at every boot.
+    /// Enables and starts the agent.
     StartAgent,
 }
 
-/// The order that a server or an agent gets for its first start only.
+/// The bootstrap mode of a server or agent, used only for its first start.
 #[derive(Debug)]
 pub enum FirstStart {
-    /// It forms a new cluster.
+    /// Bootstrap a new cluster.
     NewCluster,
-    /// It joins with this token.
+    /// Join with this token.
     Join(JoinToken),
 }
 
 impl Installation {
-    /// Returns the steps for a machine in the state `facts`; none if it runs all of this already.
+    /// Plans the steps for a machine with these `facts`; none if it is up to date.
     pub fn steps(&self, facts: &HostFacts) -> Vec<Step> {
         let is_same = |hash: &Option<String>| hash.as_ref() == Some(&self.program.sha256);
-        // A program of a package manager is used where it is, so that upgrades of the package reach it.
+        // Use a binary from a package manager in place, so that package upgrades take effect.
         let path = if is_same(&facts.packaged) && facts.installed.is_none() { PACKAGED } else { PROGRAM };
         let mut steps = Vec::new();
         if path == PROGRAM && !is_same(&facts.installed) {
@@ -95,7 +95,7 @@ impl Installation {
         steps
     }
 
-    /// Takes a step. One that starts something for the first time needs `first`.
+    /// Executes a step. `first` is required for the first start of a unit.
     ///
     /// # Errors
     /// The machine cannot be reached, or the step fails there.
@@ -119,7 +119,7 @@ impl Installation {
             Step::WriteUnit(unit) => shell.feed(&format!("mkdir -p {1}; cat > {0}.new; sync {0}.new; mv {0}.new {0}", unit.path(), unit.directory), &unit.text),
             Step::StartServer => {
                 let (settings, proof) = match first {
-                    // An interrupted start may have got its certificate, and not its seat yet.
+                    // An interrupted start may have obtained a certificate without becoming a Raft member.
                     None => (format!("FIRST_START=--join {}", self.servers.join(",")), "identity.pem"),
                     Some(FirstStart::NewCluster) => ("FIRST_START=--new-cluster".into(), "admin-token"),
                     Some(FirstStart::Join(token)) => {
@@ -142,8 +142,9 @@ impl Installation {
         if self.is_nixos { nixos::disable(unit) } else { format!("systemctl -q disable --now {unit}") }
     }
 
-    /// Returns the script that starts a unit with its input as the settings of a first start, and waits until the file `proof` exists, or
-    /// `is_replaced`, and the unit has run for a moment. If the unit exits before, its log is the error; without the file, it is disabled.
+    /// Returns a script that starts a unit with first-start settings from stdin. It waits until the file `proof` exists (or is rewritten,
+    /// with `is_replaced`) and the unit has stayed up briefly. If the unit exits first, the script prints its log, and disables it unless
+    /// the file exists.
     fn start(&self, unit: &str, proof: &str, is_replaced: bool) -> String {
         let file = first_start_file(unit);
         let enable = if self.is_nixos { nixos::enable(unit) } else { format!("systemctl -q enable {unit}") };

@@ -4,13 +4,13 @@ use std::time::Duration;
 use super::shell::quoted;
 use super::{PROGRAM, Program, Shell};
 
-/// The name of the timer that undoes an unconfirmed upgrade.
+/// The name of the timer that rolls back an unconfirmed upgrade.
 pub(super) const TIMER: &str = "icefield-upgrade";
 
-/// The replacement of the program on one machine.
+/// An in-place upgrade of the binary on one machine.
 ///
-/// Before the program is replaced, a timer is started on the machine that puts the old one back. So the machine goes back even if
-/// whoever began the upgrade is gone, or can no longer reach it.
+/// A rollback timer is armed on the machine before the binary is replaced, so the machine recovers even if the upgrading client dies or
+/// loses its connection.
 #[derive(Debug, Clone)]
 pub struct Replacement {
     /// The machine.
@@ -20,7 +20,7 @@ pub struct Replacement {
 }
 
 impl Replacement {
-    /// Copies the new program to the machine, beside the old one, and notes the old one as that to go back to.
+    /// Stages the new binary next to the old one, and saves the old one for rollback.
     ///
     /// # Errors
     /// It does not arrive, or does not run there. Nothing has changed then.
@@ -35,7 +35,7 @@ impl Replacement {
             .map(drop)
     }
 
-    /// Restarts the units with the staged program. Without [`confirm`](Self::confirm), that is undone after `limit`.
+    /// Restarts the units with the staged binary. Rolls back after `limit` unless [`confirm`](Self::confirm) is called.
     ///
     /// # Errors
     /// The machine cannot be reached, or a step fails.
@@ -52,7 +52,7 @@ impl Replacement {
         self.shell.run(&script).map(drop)
     }
 
-    /// Returns the process ids of the units as one text, which changes whenever one of them restarts; `None` if one does not run.
+    /// Returns the units' PIDs as one string, which changes whenever one restarts; `None` if one is not running.
     ///
     /// # Errors
     /// The machine cannot be reached.
@@ -61,10 +61,10 @@ impl Replacement {
         Ok(ids.split_whitespace().all(|id| id != "0").then_some(ids))
     }
 
-    /// Keeps the new program.
+    /// Commits the upgrade by cancelling the rollback timer.
     ///
     /// # Errors
-    /// The machine cannot be reached, or has gone back already.
+    /// The machine is unreachable, or has already rolled back.
     pub fn confirm(&self) -> io::Result<()> {
         let script = format!(
             "systemctl stop {TIMER}.timer 2>/dev/null || true

@@ -8,7 +8,7 @@ use rustix::fs::{MemfdFlags, memfd_create};
 
 use crate::system::{Context as _, run_with};
 
-/// The longest time for one script, in seconds. Copying the program over a slow line takes longest.
+/// The timeout of one script, in seconds. Sized for copying the binary over a slow link.
 const TIMEOUT: &str = "900";
 
 /// A machine that is reached by SSH.
@@ -22,7 +22,7 @@ pub struct SshTarget {
     pub port: Option<u16>,
 }
 
-/// The error for a text that does not name a machine.
+/// An error parsing an SSH URL.
 #[derive(Debug, thiserror::Error)]
 #[error("expected a URL like ssh://root@10.0.0.1 or ssh://anna@host:2222")]
 pub struct InvalidSshUrl;
@@ -42,7 +42,7 @@ impl FromStr for SshTarget {
     }
 }
 
-/// A way to run scripts as root on a machine. Another user needs `sudo` without a password.
+/// Runs scripts as root on a machine. Non-root users need passwordless `sudo`.
 #[derive(Debug, Clone)]
 pub enum Shell {
     /// On this machine.
@@ -65,7 +65,7 @@ impl Shell {
         self.run_on(script, Stdio::null())
     }
 
-    /// Runs a script with a text as its input, which may be a secret.
+    /// Runs a script with `text` on stdin, which is safe for secrets.
     pub(super) fn feed(&self, script: &str, text: &str) -> io::Result<String> {
         let mut input = File::from(memfd_create("input", MemfdFlags::CLOEXEC)?);
         input.write_all(text.as_bytes())?;
@@ -73,7 +73,7 @@ impl Shell {
         self.run_on(script, input.into())
     }
 
-    /// Runs a script with a file of this machine as its input.
+    /// Runs a script with a local file on stdin.
     pub(super) fn send(&self, script: &str, file: &Path) -> io::Result<String> {
         self.run_on(script, File::open(file).context(format_args!("read {}", file.display()))?.into())
     }
@@ -90,7 +90,7 @@ impl Shell {
                 command.args(ssh).args(["-T", "-o", "ConnectTimeout=20", "-o", "ServerAliveInterval=15"]);
                 command.args(target.user.iter().flat_map(|user| ["-l", user]));
                 command.args(target.port.iter().flat_map(|port| ["-p".to_owned(), port.to_string()]));
-                // The user's login shell may be any.
+                // The login shell may not be a POSIX shell.
                 command.args(["--", &target.host, "sh", "-c", &quoted(&as_root)])
             }
         };
@@ -98,7 +98,7 @@ impl Shell {
     }
 }
 
-/// Returns a text as one word of the shell.
+/// Shell-quotes a string.
 pub(super) fn quoted(text: &str) -> String {
     shlex::try_quote(text).expect("scripts have no null bytes").into_owned()
 }

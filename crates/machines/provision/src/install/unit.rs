@@ -52,7 +52,7 @@ KillMode=process
 Delegate=yes
 ";
 
-/// A git endpoint makes namespaces, which a server may not. As root, it can give builds users that own nothing.
+/// Unlike a server, the git endpoint must create namespaces. Running as root lets it map builds to unprivileged UIDs.
 const GIT_SETTINGS: &str = "\
 # An OOM-killed build must not stop the endpoint.
 OOMPolicy=continue
@@ -160,8 +160,8 @@ WantedBy=multi-user.target
     }
 }
 
-/// Returns the path of the file with what only a unit's first start needs: the order to form a cluster, or a join token. A
-/// machine that has lost its directory must not form a second cluster at its next boot, so the file is never on a disk.
+/// Returns the path of the environment file for a unit's first start, with the bootstrap flag or join token. It is never on disk, so a
+/// machine that loses its data directory cannot bootstrap a second cluster at its next boot.
 pub(super) fn first_start_file(unit: &str) -> String {
     format!("/run/{unit}.first-start")
 }

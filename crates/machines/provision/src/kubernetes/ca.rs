@@ -19,9 +19,9 @@ use super::Kubectl;
 use crate::seed::random;
 use crate::system::{Context as _, now};
 
-/// The certificate authority of a Kubernetes cluster whose control plane a file declares.
+/// The CA of a Kubernetes cluster whose control plane Icefield provisions.
 ///
-/// It is made here and not on the control plane, so that the seeds of workers can name it before any machine exists.
+/// It is generated locally, not on the control plane, so that worker seeds can pin it before any machine exists.
 ///
 /// ```text
 /// CA.json  the certificate and its key

@@ -23,7 +23,7 @@ impl Kubectl {
         command
     }
 
-    /// Returns all nodes, each with true unless its kubelet has fallen silent.
+    /// Returns all nodes, each with true unless its kubelet has stopped reporting.
     ///
     /// # Errors
     /// The API server does not answer.
@@ -51,7 +51,7 @@ impl Kubectl {
         self.on_nodes(&["drain", "--ignore-daemonsets", "--delete-emptydir-data", &timeout], nodes)
     }
 
-    /// Lets nodes take pods again.
+    /// Marks nodes schedulable again.
     ///
     /// # Errors
     /// The API server does not answer.

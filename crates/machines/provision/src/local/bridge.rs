@@ -7,17 +7,17 @@ use serde::{Deserialize, Serialize};
 
 use crate::system::{Context as _, run};
 
-/// The network of this computer's machines: the bridge `icefieldN` with the addresses 10.77.N.0/24.
+/// The network of local VMs: the bridge `icefieldN` with subnet 10.77.N.0/24.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Bridge {
     number: u8,
 }
 
 impl Bridge {
-    /// The last bytes of the addresses that machines can have.
+    /// The host octets available to VMs.
     pub const SLOTS: std::ops::RangeInclusive<u8> = 11..=254;
 
-    /// Creates a bridge whose network no route of this computer leads into yet.
+    /// Creates a bridge on a subnet that does not overlap an existing route.
     ///
     /// # Errors
     /// This process may not change the network, or all such networks are in use.
@@ -44,7 +44,7 @@ impl Bridge {
     pub fn bring_up(self) -> io::Result<()> {
         let name = self.name();
         if !exists(&name) {
-            // Without an address of its own, a bridge takes that of a port, and changes it when the port goes.
+            // Without a fixed MAC address, a bridge inherits one from a port and changes it when that port is removed.
             ip(&["link", "add", &name, "address", &self.mac(1), "type", "bridge"])?;
         }
         ip(&["address", "replace", &self.address(1).to_string(), "dev", &name])?;
@@ -73,7 +73,7 @@ impl Bridge {
         format!("52:54:00:4d:{:02x}:{slot:02x}", self.number)
     }
 
-    /// Creates the port for the machine in a slot, and returns its name.
+    /// Creates the tap device for the VM in a slot, and returns its name.
     pub(super) fn plug(self, slot: u8) -> io::Result<String> {
         let port = self.port(slot);
         if !exists(&port) {

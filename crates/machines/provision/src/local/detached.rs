@@ -17,7 +17,7 @@ pub struct Detached {
     files: PathBuf,
 }
 
-/// The identity of a process. Its id alone may be another's by now.
+/// Identifies a process safely despite PID reuse.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct ProcessIdentity {
     pid: i32,
@@ -34,7 +34,7 @@ impl ProcessIdentity {
 }
 
 impl Detached {
-    /// Stands for the process `name` of a directory, whether it runs or not.
+    /// Returns a handle to the process `name` in a directory, whether or not it is running.
     pub fn new(directory: &Path, name: &str) -> Self {
         Self { files: directory.join(name) }
     }
@@ -55,7 +55,7 @@ impl Detached {
             return Ok(());
         }
         let log = File::create(self.files.with_added_extension("log"))?;
-        // In a process group of its own, it does not get the Ctrl-C and the hangup of this terminal.
+        // A separate process group shields it from this terminal's SIGINT and SIGHUP.
         let child = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).process_group(0).spawn();
         let child = child.context(format_args!("start {}", command.get_program().display()))?;
         let identity = ProcessIdentity::of_running(Pid::from_child(&child).as_raw_nonzero().get());
@@ -63,7 +63,7 @@ impl Detached {
         icefield_fs::write_public(&self.files.with_added_extension("process"), &serde_json::to_vec(&identity)?)
     }
 
-    /// Kills it, and waits until it has ended.
+    /// Kills the process and waits for it to exit.
     ///
     /// # Errors
     /// It may not be killed, or does not end.
@@ -80,7 +80,7 @@ impl Detached {
         Ok(())
     }
 
-    /// Returns the end of its output.
+    /// Returns the tail of its log.
     pub fn log_tail(&self) -> String {
         File::open(self.files.with_added_extension("log")).and_then(|log| tail(&log, 2 << 10)).unwrap_or_default()
     }

@@ -16,7 +16,7 @@ use crate::system::{Context as _, read_small, run, tail};
 /// The file with a machine's settings. It is written last, so a directory without it is no machine.
 const SETTINGS: &str = "machine.json";
 
-/// The way in which a virtual machine gets its seed.
+/// The mechanism that delivers a seed to a VM.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SeedForm {
@@ -48,15 +48,15 @@ pub struct MachineSettings {
     pub image: PathBuf,
     /// Its network.
     pub bridge: Bridge,
-    /// Its place in the network.
+    /// The last octet of its address.
     pub slot: u8,
     /// The number of its CPUs.
     pub cores: u64,
     /// The size of its memory.
     pub memory: Bytes,
-    /// The size of its disk. Only what it writes takes space.
+    /// The size of its thin-provisioned disk.
     pub disk: Bytes,
-    /// The way in which it gets its seed.
+    /// The seed delivery mechanism.
     pub form: SeedForm,
     /// True if it is emulated, and does not use KVM.
     pub emulated: bool,
@@ -75,7 +75,7 @@ pub struct LocalMachine {
 }
 
 impl LocalMachine {
-    /// Creates a machine in the directory `all`, with a disk that holds only its differences from the image.
+    /// Creates a machine in the directory `all`, with a copy-on-write disk backed by the image.
     ///
     /// # Errors
     /// The disk is smaller than the image, or cannot be written.
@@ -113,12 +113,12 @@ impl LocalMachine {
         Ok(machines)
     }
 
-    /// Returns its emulator. Killing that cuts the machine's power.
+    /// Returns its QEMU process. Killing it is a hard power-off.
     pub fn process(&self) -> Detached {
         Detached::new(&self.directory, "qemu")
     }
 
-    /// Switches it on, unless it runs. `seeds` has its seed, and `url` is where they are served.
+    /// Powers the VM on, unless it is running. `seeds` contains its seed, and `url` is the seed server.
     ///
     /// # Errors
     /// Its network or QEMU cannot be started.
@@ -130,10 +130,10 @@ impl LocalMachine {
         self.process().start(qemu::command(self, &port, seeds, url)?.current_dir(&self.directory))
     }
 
-    /// Switches it off, and deletes it with its disk.
+    /// Powers the VM off, and deletes it with its disk.
     ///
     /// # Errors
-    /// Something of it stays.
+    /// The cleanup is incomplete.
     pub fn destroy(&self) -> io::Result<()> {
         self.process().kill()?;
         self.settings.bridge.unplug(self.settings.slot)?;

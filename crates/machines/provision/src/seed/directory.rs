@@ -40,7 +40,7 @@ impl SeedDirectory {
         &self.path
     }
 
-    /// Creates the directory, and keeps others from choosing names in it until the returned file is closed.
+    /// Creates the directory, and locks it against concurrent name allocation until the returned file is closed.
     ///
     /// # Errors
     /// It cannot be created.
@@ -57,7 +57,7 @@ impl SeedDirectory {
         self.path.join(name).exists()
     }
 
-    /// Writes a seed in all its forms, or nothing of it. `url` is that of the server that will hand it out, if there is one.
+    /// Atomically writes a seed in all formats. `url` is the seed server, if any.
     ///
     /// # Errors
     /// The seed is too large, there is one of this name already, or a file cannot be written.

@@ -2,8 +2,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-/// The part of a seed that makes its machine serve Kubernetes. The seed's only server is then the API server, and its token is a
-/// bootstrap token.
+/// The part of a seed that makes its machine a Kubernetes node. The seed's only server is then the API server, and its token is a bootstrap
+/// token.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct KubernetesSeed {
@@ -14,17 +14,17 @@ pub struct KubernetesSeed {
     /// The node's taints, as `KEY` or `KEY=VALUE`.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub taints: BTreeSet<String>,
-    /// The means to found the cluster, if the machine is its control plane.
+    /// The bootstrap settings, if the machine is the control plane.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub control_plane: Option<ControlPlaneSeed>,
 }
 
-/// The means to found a Kubernetes cluster.
+/// The settings for bootstrapping a Kubernetes cluster.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlPlaneSeed {
-    /// The addresses of pods.
+    /// The pod CIDR.
     pub pods: String,
-    /// The addresses of services.
+    /// The service CIDR.
     pub services: String,
     /// The CA's certificate, in PEM.
     pub certificate: String,

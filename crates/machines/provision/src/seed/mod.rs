@@ -1,7 +1,7 @@
 //! Seeds: the identity that a machine gets at boot.
 //!
-//! A [`Seed`] is one JSON document. cloud-init carries it in its user data, systemd as the credential [`CREDENTIAL`], and
-//! [`serve`] hands it out by HTTP. Reading a seed changes nothing: its token is spent by joining.
+//! A [`Seed`] is a JSON document, delivered as cloud-init user data, as the systemd credential [`CREDENTIAL`], or over HTTP by [`serve`].
+//! Reading a seed has no side effects: its token is consumed by joining.
 
 mod directory;
 mod host_key;
@@ -30,13 +30,13 @@ pub const CREDENTIAL: &str = "icefield.seed";
 /// The file that cloud-init writes the seed to.
 pub const SEED_FILE: &str = "/etc/icefield/seed.json";
 
-/// Everything that makes a machine with a pool's image one particular node. It holds secrets.
+/// The per-machine configuration that turns a pool's generic image into a specific node. It contains secrets.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Seed {
-    /// A random text that tells seeds apart. It is the secret part of the seed's URL.
+    /// A random ID, which is the secret part of the seed's URL.
     pub id: String,
-    /// The time when the seed was made. A clock that shows an earlier one is wrong.
+    /// The creation time. A clock that is earlier than this is known to be wrong.
     pub made: Timestamp,
     /// The node's name, which is also the host name. Without one, any number of machines share the seed, and each gets the next
     /// free name of the token's pool.
@@ -46,7 +46,7 @@ pub struct Seed {
     pub servers: Vec<String>,
     /// The join token.
     pub token: String,
-    /// The time when the token expires. From then on the seed is not handed out.
+    /// The token's expiry time, after which the seed is no longer served.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ends: Option<Timestamp>,
     /// The machine's static address; `None` for DHCP.
@@ -69,7 +69,7 @@ pub struct Seed {
     pub kubernetes: Option<KubernetesSeed>,
 }
 
-/// The reason why a text is not a seed. It contains no secret of the text.
+/// An error parsing a seed. It never includes the seed's secrets.
 #[derive(Debug, thiserror::Error)]
 pub enum InvalidSeed {
     /// It is not the JSON of a seed.
@@ -129,7 +129,7 @@ impl Seed {
         })
     }
 
-    /// Reads a seed, and checks everything of it that goes into the machine's configuration files.
+    /// Parses a seed, and validates every field that is written to the machine's config files.
     ///
     /// # Errors
     /// It is not valid.

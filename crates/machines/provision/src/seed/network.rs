@@ -13,7 +13,7 @@ pub struct Network {
     pub interface: Interface,
     /// The address, with the length of its network's prefix.
     pub address: IpNet,
-    /// The default router.
+    /// The default gateway.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gateway: Option<IpAddr>,
     /// The DNS resolvers.

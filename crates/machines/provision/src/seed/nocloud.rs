@@ -25,7 +25,7 @@ impl Seed {
         Some(match name {
             "meta-data" => format!("{:#}\n", self.meta_data()),
             "user-data" => format!("#cloud-config\n{:#}\n", self.user_data(delivery)),
-            // These two are empty rather than missing: from 24.3 on, cloud-init asks ten seconds long for a missing file.
+            // Serve these two as empty files: since 24.3, cloud-init retries a missing file for ten seconds.
             "vendor-data" => String::new(),
             "network-config" => {
                 self.network.as_ref().map(|net| format!("{:#}\n", net.for_cloud_init())).unwrap_or_default()
@@ -56,7 +56,7 @@ impl Seed {
             // Otherwise cloud-init asks again at every boot. Without a response it waits, and then forgets who the machine is.
             files.push(json!({"path": "/var/lib/cloud/instance/manual-clean", "content": ""}));
         }
-        // Images grow by themselves. Making a locale or further kinds of keys would take longer than all the rest.
+        // Images resize their own file systems. Generating a locale or more key types would take longer than everything else.
         let mut data =
             json!({"write_files": files, "resize_rootfs": false, "locale": "false", "ssh_genkeytypes": ["ed25519"]});
         if let Some(key) = &self.host_key {
@@ -71,7 +71,7 @@ impl Seed {
 
     /// Returns a FAT file system with the label `CIDATA` and the files.
     pub(super) fn volume(&self) -> io::Result<Vec<u8>> {
-        /// The room for the tables and the root directory, and for the unused ends of clusters.
+        /// Space for the FATs, the root directory and cluster slack.
         const OVERHEAD: usize = 48 << 10;
         let files = FILES.map(|name| (name, self.nocloud_file(name, Delivery::Attached).unwrap_or_default()));
         let size = files.iter().map(|(_, text)| text.len()).sum::<usize>() + OVERHEAD;
@@ -88,7 +88,7 @@ impl Seed {
         Ok(disk.into_inner())
     }
 
-    /// Returns the word for the kernel's command line or the DMI serial number that leads to this seed on the server at `url`.
+    /// Returns the kernel parameter, also usable as a DMI serial number, that points to this seed on the server at `url`.
     pub fn kernel_parameter(&self, url: &str) -> String {
         // Versions before 23.2 apply nothing with `ds=nocloud`, and those before 23.1 need the last slash.
         format!("ds=nocloud-net;s={}/{}/;i={}", url.trim_end_matches('/'), self.id, self.instance_id())

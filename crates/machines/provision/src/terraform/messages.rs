@@ -16,9 +16,9 @@ pub struct Completed {
     pub action: Action,
 }
 
-/// The errors of a run. Hundreds of machines fail for the same reason, so those with the same summary are told once.
+/// The errors of a run, deduplicated by summary because hundreds of machines can fail for the same reason.
 pub(super) struct Messages {
-    /// The texts that must not be shown. Providers and provisioners may repeat them in an error.
+    /// The secrets to redact. Providers and provisioners may echo them in errors.
     secrets: Vec<String>,
     errors: Vec<RepeatedError>,
     /// The number of errors that are of further kinds.

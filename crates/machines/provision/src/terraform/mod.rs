@@ -1,7 +1,7 @@
 //! Runs OpenTofu or Terraform in the directories of its states.
 //!
-//! Terraform forgets what it is making at the moment when it is killed. So it writes to files and not to pipes, ignores a closed
-//! terminal, and goes on if this process is killed. Ctrl-C reaches it as usual, and lets it stop in order.
+//! If Terraform is killed, it loses track of resources that it is creating. So it writes to files instead of pipes, ignores a closed
+//! terminal, and outlives this process. Ctrl-C still reaches it and triggers a graceful shutdown.
 
 mod messages;
 mod plan;
@@ -27,13 +27,13 @@ use crate::system::{Context as _, tail};
 const PLAN: &str = "plan";
 const LOCK_FILE: &str = ".terraform.lock.hcl";
 
-/// The reason why Terraform has not done its work.
+/// An error running Terraform.
 #[derive(Debug, thiserror::Error)]
 pub enum TerraformError {
-    /// Another command works in the same directory.
+    /// Another command has locked the working directory.
     #[error("{} is locked by another command or its Terraform process", .0.display())]
     Busy(PathBuf),
-    /// The backend has locked the state for somebody else.
+    /// Another client holds the backend's state lock.
     #[error("Terraform state {state} is locked")]
     Locked {
         /// The state.
@@ -56,7 +56,7 @@ pub enum TerraformError {
     Io(#[from] io::Error),
 }
 
-/// The program, and the directory with a directory for each state. Only one at a time can have a directory.
+/// A Terraform executable and its exclusively locked working directory, which has a subdirectory per state.
 pub struct Terraform {
     program: PathBuf,
     directory: PathBuf,
@@ -66,7 +66,7 @@ pub struct Terraform {
 }
 
 impl Terraform {
-    /// Takes `directory`, which only its owner can read. `variables` are Terraform's, by name.
+    /// Locks `directory`, which only its owner can read. `variables` are Terraform input variables.
     ///
     /// # Errors
     /// The directory cannot be made, or is in use.
@@ -120,7 +120,7 @@ impl Terraform {
         Ok(fs::write(mark, needs)?)
     }
 
-    /// Plans a state, and keeps the plan for [`Terraform::apply`]. The resources at the addresses in `replace` are made again.
+    /// Plans a state, and saves the plan for [`Terraform::apply`]. The resources in `replace` are recreated.
     ///
     /// # Errors
     /// The configuration is refused, the state is locked, or a cloud does not answer.
@@ -132,7 +132,7 @@ impl Terraform {
         Ok(Plan::of(self.query(state, &["show", "-json", PLAN])?))
     }
 
-    /// Carries out the last plan of a state, and tells `completed` of each step.
+    /// Applies the saved plan of a state, calling `completed` after each step.
     ///
     /// # Errors
     /// A step has failed. The state has all that was done.
@@ -181,7 +181,7 @@ impl Terraform {
             .env_remove("TF_WORKSPACE");
         // With Go's default, a third of a plan's time is spent on collecting garbage.
         command.env("GOGC", "400").env("GOMEMLIMIT", "2GiB");
-        // With the lock as its input, the directory stays taken until it has ended, even after this process.
+        // Terraform inherits the lock as its stdin, so the directory stays locked until it exits, even if this process dies first.
         command.stdin(self.lock.try_clone()?).stdout(File::create(&log)?).stderr(File::create(&errors)?);
         let mut child = command.spawn().context(format_args!("start {}", self.program.display()))?;
         let secrets =

@@ -7,27 +7,27 @@ use icefield_spec::Name;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-/// The arguments that providers change in place by switching a machine off. Terraform would do that to a whole pool at once.
+/// Arguments whose in-place update stops the machine. Terraform would do that to a whole pool at once.
 const DISRUPTIVE_ARGUMENTS: [&str; 6] = ["instance_type", "server_type", "machine_type", "size", "cpu", "memory"];
 
 /// The change of one resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Action {
-    /// It stays as it is.
+    /// No change.
     Keep,
-    /// It is made.
+    /// The resource is created.
     Create,
     /// It is changed in place.
     Update,
-    /// It is destroyed and made again.
+    /// The resource is destroyed and recreated.
     Replace,
     /// It is destroyed.
     Destroy,
 }
 
 impl Action {
-    /// Reads Terraform's words for a change; `None` for the reading of a data source.
+    /// Parses Terraform's action list; `None` for a data source read.
     pub(super) fn of(words: &[String]) -> Option<Self> {
         Some(match words {
             [word] if word == "read" => return None,
