@@ -10,7 +10,7 @@ use crate::building::BuildListener;
 use crate::paint::style;
 use crate::render::LiveText;
 
-/// A listener that shows the progress of builds on standard error.
+/// A listener that shows the progress of builds on stderr.
 pub(crate) struct BuildView {
     live: Mutex<LiveProgress>,
     logs: bool,

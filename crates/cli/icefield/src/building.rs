@@ -192,8 +192,8 @@ impl BuildOptions {
         all
     }
 
-    /// Returns the options for a sandbox, which has a store of its own and neither builders nor keys, and the files of this
-    /// machine that they name.
+    /// Returns the options for a sandbox, which has its own store and neither builders nor keys, and the files of this machine that they
+    /// name.
     pub(crate) fn in_sandbox(&self) -> (Self, Vec<PathBuf>) {
         let store = format!(
             "local?store={}&real=/work/nix/store&state=/work/nix/state&log=/tmp/nix",
@@ -362,7 +362,7 @@ pub(crate) fn hint_for(failure: &NixError) -> Option<&'static str> {
     }
 }
 
-/// Refuses a source directory that contains the user's home directory or login file, because Nix expressions can read all of it.
+/// Rejects a source directory that contains the user's home directory or login file, because Nix expressions can read all of it.
 fn reject_private_directory(directory: &Path) -> Result<(), CommandError> {
     let home = variable("HOME").map(PathBuf::from);
     let login = LoginFile::path().ok();

@@ -28,7 +28,7 @@ impl Cli {
     /// Parses a command line, which starts with the program's name, and the environment of this process.
     ///
     /// # Errors
-    /// The arguments are wrong, or ask for help or the version. The error prints the response.
+    /// The arguments are wrong, or ask for help or the version. The error prints the message.
     pub(crate) fn from_command_line(command_line: impl IntoIterator<Item = OsString>) -> Result<Self, clap::Error> {
         let mut program = with_groups(without_empty_variables(Self::command()));
         let mut matches = program.try_get_matches_from_mut(command_line)?;

@@ -47,12 +47,12 @@ pub fn require(cluster: &ClusterArgs) -> Result<Client, CommandError> {
     })
 }
 
-/// Returns true for a cluster without certificates, which runs on this machine only.
+/// Returns true for a cluster without TLS, which runs on this machine only.
 pub(crate) fn is_dev_cluster(client: &Client) -> bool {
     client.servers().iter().all(|url| url.starts_with("http://"))
 }
 
-/// Warns on standard error if a response may be out of date.
+/// Warns on stderr if a response may be out of date.
 pub(crate) fn warn_if_stale(stale: Option<&Stale>) {
     if let Some(stale) = stale {
         output::print_to_stderr(&render::stale(stale, now()));
@@ -82,7 +82,7 @@ fn client_for(urls: &[String]) -> Result<Client, CommandError> {
     if urls.iter().all(|url| url.starts_with("http://")) {
         return Ok(match local_token(&urls)? {
             Some(token) => Client::local(&token, urls),
-            // The server refuses the requests and says why.
+            // The server rejects the requests and says why.
             None => Client::new(urls),
         });
     }
@@ -113,8 +113,8 @@ pub(crate) fn read_token(text: &str) -> Result<UserToken, CommandError> {
     })
 }
 
-/// Returns the token of a cluster that speaks plain HTTP: that of this user's dev cluster if it has one of these URLs, else the
-/// one in `ICEFIELD_TOKEN`; `None` if there is neither.
+/// Returns the token of a plain HTTP cluster: that of this user's dev cluster if it has one of these URLs, else the one in
+/// `ICEFIELD_TOKEN`; `None` if there is neither.
 pub(crate) fn local_token(urls: &[String]) -> Result<Option<LocalToken>, CommandError> {
     let is_named = |known: &String| urls.iter().any(|url| url.replace("//localhost:", "//127.0.0.1:") == *known);
     let own = dev::Registry::open()?.running().into_iter().find(|running| running.urls().iter().any(is_named));
@@ -128,7 +128,7 @@ pub(crate) fn local_token(urls: &[String]) -> Result<Option<LocalToken>, Command
     }
 }
 
-/// Reads the token of a cluster that speaks plain HTTP from a file.
+/// Reads the token of a plain HTTP cluster from a file.
 pub(crate) fn read_local_token(path: &Path) -> Result<LocalToken, CommandError> {
     let failed = |error: &dyn std::error::Error| {
         CommandError::caused_by(format!("cannot read a token from {}", path.display()), error)

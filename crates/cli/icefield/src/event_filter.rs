@@ -11,7 +11,7 @@ pub(crate) struct EventFilter {
     /// Only events about these: a service, a job, a node, a server, or a replica like web/3
     #[arg(value_name = "SUBJECT")]
     subjects: Vec<String>,
-    /// Only events of this kind; may be given several times
+    /// Only events of this kind; may be repeated
     #[arg(long, value_name = "KIND", value_parser = kinds())]
     kind: Vec<EventKind>,
     /// Only events caused by this user or machine

@@ -16,7 +16,7 @@ pub fn secret_variable(name: &Name) -> String {
     format!("ICEFIELD_SECRET_{}", name.as_str().replace('-', "_").to_uppercase())
 }
 
-/// Reads a secret that is a token, without white space around it.
+/// Reads a secret that is a token, without whitespace around it.
 pub(crate) fn local_secret(name: &Name) -> Result<String, CommandError> {
     let value = variable(&secret_variable(name)).ok_or_else(|| {
         CommandError::new(format!("the secret {name} has no value on this computer"))

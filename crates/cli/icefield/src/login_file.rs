@@ -24,7 +24,7 @@ pub(crate) struct LoginFile {
     known: Vec<KnownServer>,
     /// The CAs that the cluster trusts.
     bundle: Bundle,
-    /// The revoked certificates, to be refused although the cluster's CA has issued them.
+    /// The revoked certificates, to be rejected although the cluster's CA has issued them.
     #[serde(default, skip_serializing_if = "Revocations::is_empty")]
     revoked: Revocations,
     /// The user's token.

@@ -7,38 +7,38 @@ use serde::Serialize;
 use crate::command_error::CommandError;
 use crate::paint::{escaped_json, safe_for_terminal, safe_program_line};
 
-/// Writes text for people to standard output.
+/// Writes human-readable text to stdout.
 pub fn print(text: &str) -> Result<(), CommandError> {
     write(safe_for_terminal(text).as_bytes())
 }
 
-/// Writes `text` and a line end to standard output.
+/// Writes `text` and a newline to stdout.
 pub fn line(text: &str) -> Result<(), CommandError> {
     print(&format!("{text}\n"))
 }
 
-/// Writes `value` to standard output as indented JSON.
+/// Writes `value` to stdout as indented JSON.
 pub fn json(value: &impl Serialize) -> Result<(), CommandError> {
     json_text(&serde_json::to_string_pretty(value).map_err(unwritable)?)
 }
 
-/// Writes `value` to standard output as JSON in one line.
+/// Writes `value` to stdout as JSON in one line.
 pub(crate) fn json_line(value: &impl Serialize) -> Result<(), CommandError> {
     json_text(&serde_json::to_string(value).map_err(unwritable)?)
 }
 
-/// Writes JSON text to standard output.
+/// Writes JSON text to stdout.
 pub(crate) fn json_text(text: &str) -> Result<(), CommandError> {
     write(format!("{}\n", escaped_json(text)).as_bytes())
 }
 
-/// Writes a file or a script to standard output: unchanged to a file or a pipe, as text for people to a terminal.
+/// Writes a file or a script to stdout: unchanged to a file or a pipe, as human-readable text to a terminal.
 pub fn content(text: &str) -> Result<(), CommandError> {
     if std::io::stdout().is_terminal() { print(text) } else { write(text.as_bytes()) }
 }
 
-/// Writes a line of a program's output to standard output, after `head`. A file or a pipe gets the line unchanged; on a
-/// terminal, all control characters but colours are made visible.
+/// Writes a line of a program's output to stdout, after `head`. A file or a pipe gets the line unchanged; on a terminal, all control
+/// characters but colours are made visible.
 pub(crate) fn program_line(head: &str, line: &[u8]) -> Result<(), CommandError> {
     let head = safe_for_terminal(head);
     if std::io::stdout().is_terminal() {
@@ -47,12 +47,12 @@ pub(crate) fn program_line(head: &str, line: &[u8]) -> Result<(), CommandError> 
     write(&[head.as_bytes(), line, b"\n"].concat())
 }
 
-/// Writes text for people to standard error, and ignores errors: nobody may be reading it.
+/// Writes human-readable text to stderr, and ignores errors: nobody may be reading it.
 pub fn print_to_stderr(text: &str) {
     let _ = std::io::stderr().lock().write_all(safe_for_terminal(text).as_bytes());
 }
 
-/// Writes an error to standard error.
+/// Writes an error to stderr.
 pub(crate) fn report(error: &CommandError) {
     print_to_stderr(&error.text());
 }

@@ -18,7 +18,7 @@ static MARK: LazyLock<String> = LazyLock::new(|| {
 
 const ESCAPE: char = '\u{1b}';
 
-/// A value as text with a style, which is left out if the output has no colours.
+/// A value as text with a style, which is omitted if the output has no colours.
 #[derive(Debug, Clone)]
 pub struct Painted {
     text: String,
@@ -35,7 +35,7 @@ impl Painted {
         Self { text: self.text, style: change(self.style) }
     }
 
-    /// Applies the style if standard error has colours, rather than standard output.
+    /// Applies the style if stderr has colours, rather than stdout.
     pub fn for_stderr(self) -> Self {
         self.with(Style::for_stderr)
     }
@@ -98,8 +98,8 @@ pub(crate) fn mark_colours(text: &str) -> String {
     rewritten(text, marked)
 }
 
-/// Returns text that is safe to show on a terminal: it keeps the colours of this program, line ends and tabs, and shows all
-/// other control characters as symbols.
+/// Returns text that is safe to show on a terminal: it keeps the colours of this program, newlines and tabs, and shows all other control
+/// characters as symbols.
 pub(crate) fn safe_for_terminal(text: &str) -> String {
     rewritten(text, |code| Some(format!("{}m", code.strip_suffix(MARK.as_str())?)))
 }
@@ -150,7 +150,7 @@ fn colour_code(text: &str) -> Option<&str> {
     numbers[end..].starts_with('m').then(|| &text[..end + 2])
 }
 
-/// Returns true for all control characters except line ends and tabs, and for those that change the direction of text.
+/// Returns true for all control characters except newlines and tabs, and for those that change the direction of text.
 fn controls_terminal(letter: char) -> bool {
     (letter.is_control() && !matches!(letter, '\n' | '\t'))
         || matches!(letter, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')

@@ -79,7 +79,7 @@ pub(crate) fn find_pool<'a>(spec: &'a Spec, name: &Name) -> Result<&'a Pool, Com
 }
 
 impl ImageOptions {
-    /// Returns the image of a pool. `directory` is that of the declaration.
+    /// Returns the image of a pool. `directory` is that of the config file.
     pub(crate) fn get(
         &self,
         spec: &Spec,

@@ -10,8 +10,8 @@ use rustix::process::geteuid;
 
 use crate::command_error::CommandError;
 
-/// Creates a directory that only this user can read. If the directory exists, others lose the permission to write into it. Returns
-/// its path without symbolic links.
+/// Creates a directory that only this user can read. If the directory exists, others lose the permission to write into it. Returns its path
+/// without symlinks.
 ///
 /// # Errors
 /// The directory cannot be created, or belongs to another user.
@@ -26,7 +26,7 @@ pub(crate) fn private_directory(path: &Path) -> Result<PathBuf, CommandError> {
     Ok(found)
 }
 
-/// Returns the path of an existing directory without symbolic links.
+/// Returns the path of an existing directory without symlinks.
 ///
 /// # Errors
 /// The directory does not exist, or belongs to another user.

@@ -23,8 +23,7 @@ pub enum Progress {
     Superseded,
 }
 
-/// Returns the progress of a cluster towards the spec with this revision. Replicas that fit nowhere are waited for unless
-/// `allow_unplaced`.
+/// Returns the progress of a cluster towards the spec with this revision. Unschedulable replicas are waited for unless `allow_unplaced`.
 pub(crate) fn progress(status: &Status, revision: &Revision, allow_unplaced: bool) -> Progress {
     if status.revision.as_ref() != Some(revision) {
         return Progress::Superseded;
@@ -85,7 +84,7 @@ impl Tally {
     /// Returns the progress of all together.
     pub fn progress(self, unplaceable: usize) -> Progress {
         let Self { waiting, asking, following, failed } = self;
-        // A failure is final only when nothing else is under way, so that the message also tells how a rollback ended.
+        // A failure is final only when nothing else is in progress, so that the message also tells how a rollback ended.
         match (waiting.is_empty(), failed.is_empty()) {
             (true, true) => Progress::Done { unplaceable },
             (true, false) => Progress::Failed(failed),
@@ -108,8 +107,8 @@ fn needs_approval(rollout: &RolloutStatus) -> bool {
     rollout.paused || (rollout.phase == Some(RolloutPhase::Held) && rollout.message.contains("rollout promote"))
 }
 
-/// Returns what a service waits for (`Ok`), or why it has failed (`Err`); `None` if it is as declared. `without_place` is the
-/// number of replicas that fit nowhere and are not waited for.
+/// Returns what a service waits for (`Ok`), or why it has failed (`Err`); `None` if it is up to date. `without_place` is the number of
+/// unschedulable replicas and are not waited for.
 pub(crate) fn service_progress(service: &ServiceStatus, without_place: usize) -> Option<Result<String, String>> {
     let name = &service.name;
     if let Some(rollout) = &service.rollout {
@@ -132,7 +131,7 @@ pub(crate) fn service_progress(service: &ServiceStatus, without_place: usize) ->
         }
     }
     let wanted = (service.desired as usize).saturating_sub(without_place);
-    // A rollout never ends while a replica fits nowhere, so its end is not waited for.
+    // A rollout never ends while a replica is unschedulable, so its end is not waited for.
     let rolled =
         without_place > 0 || service.rollout.as_ref().is_none_or(|rollout| rollout.state == RolloutState::Done);
     if service.updated as usize >= wanted && rolled && service.replicas.len() <= service.desired as usize {
@@ -166,7 +165,7 @@ pub(crate) fn service_progress(service: &ServiceStatus, without_place: usize) ->
     Some(Ok(line))
 }
 
-/// Returns what a base waits for (`Ok`), or why it has failed (`Err`); `None` if its nodes are as declared.
+/// Returns what a base waits for (`Ok`), or why it has failed (`Err`); `None` if its nodes are up to date.
 fn base_progress(base: &BaseStatus) -> Option<Result<String, String>> {
     let name = &base.name;
     let rollout = &base.rollout;

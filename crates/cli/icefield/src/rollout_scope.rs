@@ -11,7 +11,7 @@ pub(crate) struct RolloutScope<'a> {
     pub(crate) part: Option<&'a StackName>,
     /// The services and jobs; empty for the whole stack.
     pub(crate) only: &'a [ServiceName],
-    /// True if replicas that fit nowhere are not waited for.
+    /// True if unschedulable replicas are not waited for.
     pub(crate) allow_unplaced: bool,
 }
 

@@ -25,7 +25,7 @@ impl Selection {
     /// Loads a file, takes the services and jobs `names` from it, and builds them.
     ///
     /// # Errors
-    /// The file is not valid or a build fails, nothing is in force yet, or neither the file nor the cluster has one of `names`.
+    /// The file is not valid or a build fails, nothing is applied yet, or neither the file nor the cluster has one of `names`.
     pub(crate) fn load(
         cluster: &ClusterArgs,
         source: &SourceArgs,
@@ -71,7 +71,7 @@ impl Selection {
         }
     }
 
-    /// Checks that the spec that `self` builds on was still in force when `plan` was made.
+    /// Checks that the spec that `self` builds on was still applied when `plan` was made.
     ///
     /// # Errors
     /// Another one was applied, which this one would undo.

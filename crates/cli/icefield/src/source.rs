@@ -44,7 +44,7 @@ pub(crate) struct Evaluated {
 /// The errors of a source.
 #[derive(Debug)]
 pub(crate) struct SourceErrors {
-    /// All errors, as text for people.
+    /// All errors, as human-readable text.
     pub(crate) text: String,
     /// The number of errors.
     pub(crate) count: usize,
@@ -105,7 +105,7 @@ impl Source {
         self.path.parent().unwrap_or(Path::new("/"))
     }
 
-    /// Evaluates the file: JSON in this process, Starlark in a process of its own.
+    /// Evaluates the file: JSON in this process, Starlark in its own process.
     pub(crate) fn evaluate(&self) -> Result<Result<Evaluated, SourceErrors>, CommandError> {
         if self.text.is_none() && self.is_json()? {
             return self.read_json();
@@ -138,7 +138,7 @@ impl Source {
         Ok(Ok(Evaluated { spec, infrastructure, files }))
     }
 
-    /// Evaluates the file. Mistakes are shown on standard error and counted in the returned error.
+    /// Evaluates the file. Errors are shown on stderr and counted in the returned error.
     pub(crate) fn load(&self) -> Result<Evaluated, CommandError> {
         self.evaluate()?.map_err(|mistakes| {
             output::print_to_stderr(&format!("{}\n", mistakes.text.trim_end()));

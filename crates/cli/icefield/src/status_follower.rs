@@ -31,7 +31,7 @@ impl<'a> StatusFollower<'a> {
     /// Waits up to `limit` for a change, and returns the current status; `None` if no server is reachable.
     ///
     /// # Errors
-    /// The request was refused, or no server has answered for half a minute.
+    /// The request was rejected, or no server has responded for half a minute.
     pub async fn next(&mut self, limit: Duration) -> Result<Option<Status>, CommandError> {
         match self.client.status(self.seen, limit).await {
             Ok(status) => {

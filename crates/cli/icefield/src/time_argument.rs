@@ -4,7 +4,7 @@ use icefield_spec::{Millis, Timestamp};
 use jiff::civil::{DateTime, Time};
 use jiff::{ToSpan as _, Zoned};
 
-/// A point in time as people write it: a duration ago, a time of day, a date, or a date with a time.
+/// A point in time as users write it: a duration ago, a time of day, a date, or a date with a time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TimeArgument(pub(crate) Timestamp);
 

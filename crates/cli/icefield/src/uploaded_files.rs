@@ -10,7 +10,7 @@ use icefield_spec::Spec;
 use crate::command_error::CommandError;
 use crate::wanted::team_context;
 
-/// The most files of one request.
+/// The maximum number of files of one request.
 const MAX_FILES: usize = 100;
 
 /// Evaluates files in a directory of their own and in a process with limits, as the command line does.

@@ -25,8 +25,8 @@ pub(crate) struct DesiredSpecArgs {
     pub(crate) source: SourceArgs,
     #[command(flatten)]
     pub(crate) part: StackArgs,
-    /// Use the spec of this earlier version (see `icefield cluster history`) instead of a file's. Secrets and `icefield service scale` keep their
-    /// present values
+    /// Use the spec of this earlier version (see `icefield cluster history`) instead of a file's. Secrets and `icefield service scale` keep
+    /// their current values
     #[arg(long, value_name = "N", conflicts_with_all = ["file", "define"])]
     pub(crate) version: Option<StateVersion>,
     /// Apply only this service or job, and leave everything else unchanged; may be repeated

@@ -10,7 +10,7 @@ fn repository(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").join(path)
 }
 
-/// Runs `icefield` without a cluster and without the settings of the person who runs the test.
+/// Runs `icefield` without a cluster and without the settings of the user who runs the test.
 fn icefield(arguments: &[&str], file: &Path) -> Output {
     let home = tempfile::tempdir().unwrap();
     Command::new(env!("CARGO_BIN_EXE_icefield"))
@@ -35,7 +35,7 @@ fn every_example_can_be_checked_and_planned() {
         }
         let checked = icefield(&["check"], &example);
         assert_eq!(checked.status.code(), Some(0), "{}: {checked:?}", example.display());
-        // 2 says that there are changes, and 1 that something fits nowhere.
+        // 2 says that there are changes, and 1 that something is unschedulable.
         let planned = icefield(&["plan", "--offline"], &example);
         assert_eq!(planned.status.code(), Some(2), "{}: {planned:?}", example.display());
         count += 1;

@@ -38,13 +38,13 @@ pub(crate) struct ApplyArgs {
     /// replicas moved
     #[arg(short, long)]
     yes: bool,
-    /// Go on even if some replicas fit nowhere
+    /// Continue even if some replicas are unschedulable
     #[arg(long)]
     allow_unplaced: bool,
-    /// Return at once, without following
+    /// Return immediately, without waiting for completion
     #[arg(long)]
     no_wait: bool,
-    /// The longest time to follow
+    /// The maximum time to wait
     #[arg(long, value_name = "TIME", default_value = "10m")]
     timeout: Millis,
     #[command(flatten)]
@@ -328,7 +328,7 @@ pub(crate) async fn follow_progress(
     }
 }
 
-/// Returns the first lines, and the number of those left out.
+/// Returns the first lines, and the number of those omitted.
 pub(crate) fn shortened(mut lines: Vec<String>) -> Vec<String> {
     const MAX_SHOWN: usize = 12;
     if lines.len() > MAX_SHOWN {

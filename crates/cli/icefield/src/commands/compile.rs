@@ -40,7 +40,7 @@ pub(crate) struct CompileArgs {
     /// The directory to write to
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
-    /// Write the other replicas even if some fit nowhere
+    /// Write the other replicas even if some are unschedulable
     #[arg(long)]
     allow_unplaced: bool,
     /// The target Kubernetes version
@@ -228,7 +228,7 @@ fn write_nodes(
     ))
 }
 
-/// Pins the inputs of the flake among `files`, and copies what its modules refer to from the declaration's `directory`.
+/// Pins the inputs of the flake among `files`, and copies what its modules refer to from the config file's `directory`.
 fn complete_flake(
     spec: &Spec,
     directory: &Path,

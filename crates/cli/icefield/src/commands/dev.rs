@@ -97,7 +97,7 @@ pub(crate) fn run(mut arguments: DevArgs) -> Result<u8, CommandError> {
         return dev::stop(arguments.data);
     }
     if arguments.background {
-        // A session of its own keeps the cluster running when the terminal is closed.
+        // A separate session keeps the cluster running when the terminal is closed.
         rustix::process::setsid().map_err(|error| CommandError::caused_by("cannot detach from the terminal", &error))?;
     }
     let git = arguments.push.then(|| DevGit::new(&arguments.ssh_key)).transpose()?;

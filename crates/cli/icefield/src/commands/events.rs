@@ -41,7 +41,7 @@ enum EventsCommand {
     },
 }
 
-/// The longest time that a request waits for an event.
+/// The long-poll timeout.
 const MAX_WAIT: Duration = Duration::from_secs(30);
 
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &EventsArgs) -> Result<u8, CommandError> {

@@ -45,7 +45,7 @@ pub(crate) struct GitopsArgs {
     /// Push the cluster's own changes (image digests, replica counts) to this branch for review
     #[arg(long, value_name = "BRANCH", requires = "url")]
     review: Option<BranchName>,
-    /// Set the value that var("NAME") has in the file; may be given several times
+    /// Set var("NAME") in the file; may be repeated
     #[arg(short = 'D', long = "define", value_name = "NAME=VALUE", requires = "url")]
     define: Vec<String>,
     /// Do not wait for the first sync

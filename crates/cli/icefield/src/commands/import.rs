@@ -158,7 +158,7 @@ fn directory(flake: &str) -> Result<Option<PathBuf>, CommandError> {
     Ok(Some(found.map_err(|error| CommandError::caused_by(format!("cannot read {path}"), &error))?))
 }
 
-/// Returns the flake's reference for the declaration: a relative path if the flake is in the declaration's directory or below it.
+/// Returns the flake's reference for the config file: a relative path if the flake is in the config file's directory or below it.
 fn named(given: &str, directory: Option<&Path>, out: Option<&Path>) -> Result<String, CommandError> {
     let Some(directory) = directory else { return Ok(given.to_owned()) };
     let beside = match out.and_then(Path::parent) {
@@ -180,7 +180,7 @@ fn last_part(flake: &str) -> &str {
     path.trim_end_matches('/').rsplit(['/', ':']).next().unwrap_or_default()
 }
 
-/// Writes to a new file, or without one to standard output.
+/// Writes to a new file, or without one to stdout.
 pub(crate) fn write(path: Option<&Path>, text: &str) -> Result<(), CommandError> {
     let Some(path) = path else { return output::content(text) };
     let written =

@@ -24,7 +24,7 @@ pub(crate) fn find_compose_file(given: &Path) -> Option<PathBuf> {
     FILE_NAMES.iter().map(|name| given.join(name)).find(|file| file.is_file())
 }
 
-/// Returns the declaration for a Compose file, and prints the notes. Fails if `out` is in another directory.
+/// Returns the config file for a Compose file, and prints the notes. Fails if `out` is in another directory.
 pub(super) fn starlark(file: &Path, out: Option<&Path>, cluster: Option<&str>) -> Result<String, CommandError> {
     let text =
         read_small(file).map_err(|error| CommandError::caused_by(format!("cannot read {}", file.display()), &error))?;
@@ -51,7 +51,7 @@ fn directory_of(file: &Path) -> Result<PathBuf, CommandError> {
         .map_err(|error| CommandError::caused_by(format!("cannot read {}", directory.display()), &error))
 }
 
-/// Reads a text of at most [`MAX_FILE_SIZE`] bytes. Refuses pipes and devices, which could block forever.
+/// Reads a text of at most [`MAX_FILE_SIZE`] bytes. Rejects pipes and devices, which could block forever.
 fn read_small(path: &Path) -> io::Result<String> {
     let found = fs::metadata(path)?;
     if !found.is_file() || found.len() > MAX_FILE_SIZE as u64 {
@@ -75,7 +75,7 @@ impl ProjectFiles for ComposeDirectory {
     }
 
     fn read(&self, path: &str) -> Option<String> {
-        // A link must not bring a file from elsewhere on this machine into the declaration.
+        // A link must not bring a file from elsewhere on this machine into the config file.
         let path = fs::canonicalize(self.0.join(path)).ok().filter(|path| path.starts_with(&self.0))?;
         read_small(&path).ok()
     }

@@ -64,7 +64,7 @@ pub(crate) struct InstallArgs {
     /// Show the plan with the whole text of the units, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(short, long)]
     yes: bool,
 }
@@ -243,7 +243,7 @@ impl InstallArgs {
         })
     }
 
-    /// Returns true if the machine is to run a server, and refuses options that do not fit that.
+    /// Returns true if the machine is to run a server, and rejects options that do not fit that.
     fn runs_server(&self, has_server: bool) -> Result<bool, CommandError> {
         // An existing server shares the binary, so its unit is updated too.
         let server = self.new_cluster || self.as_server || has_server;
@@ -361,7 +361,7 @@ fn trusts(bundle: Option<&Bundle>, token: &JoinToken) -> bool {
     bundle.is_some_and(|bundle| bundle.contains(token.authority()))
 }
 
-/// Makes the token for the node of a new cluster's first machine. That happens there, because its address may be private.
+/// Creates the token for the node of a new cluster's first machine. That happens there, because its address may be private.
 fn first_node_token(shell: &Shell, installation: &Installation) -> Result<JoinToken, CommandError> {
     let url = &installation.servers[0];
     // A new server writes the admin's token a moment before it accepts it.

@@ -34,10 +34,10 @@ enum JobCommand {
     Run {
         /// The job
         job: ServiceName,
-        /// Return at once, without following
+        /// Return immediately, without waiting for completion
         #[arg(long)]
         no_wait: bool,
-        /// The longest time to follow
+        /// The maximum time to wait
         #[arg(long, value_name = "TIME", default_value = "1h")]
         timeout: Millis,
     },

@@ -70,7 +70,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &LogsArgs) -> Result<u8, Com
     read(arguments, || connect::require_for_read(cluster, arguments.stale), |_| true)
 }
 
-/// Shows the output, unless `may_read` refuses the service.
+/// Shows the output, unless `may_read` rejects the service.
 pub(crate) fn read(
     arguments: &LogsArgs,
     client: impl FnOnce() -> Result<Client, CommandError>,
@@ -139,7 +139,7 @@ struct LogsReader<'a> {
 
 struct OpenedLog {
     location: LogLocation,
-    /// True until the log has ended or broken off.
+    /// True until the log has closed or failed.
     is_open: bool,
     /// The time of the last line that was shown.
     last: Option<Timestamp>,

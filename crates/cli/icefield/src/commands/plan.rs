@@ -24,14 +24,14 @@ use crate::{connect, output, render};
 ///
 /// Also shows where replicas would go, and the schedule of time-sensitive flows. Without a cluster it plans for the machines that FILE declares, all of them empty.
 ///
-/// Exit code 0: no changes; 2: changes; 1: an error, also when replicas fit nowhere (unless --allow-unplaced).
+/// Exit code 0: no changes; 2: changes; 1: an error, also when replicas are unschedulable (unless --allow-unplaced).
 #[derive(Debug, Args)]
 pub(crate) struct PlanArgs {
     #[command(flatten)]
     wanted: DesiredSpecArgs,
     #[command(flatten)]
     json: JsonArgs,
-    /// Do not count replicas that fit nowhere as an error
+    /// Do not count unschedulable replicas as an error
     #[arg(long)]
     allow_unplaced: bool,
     /// Plan for the machines that FILE declares, even if a cluster is running

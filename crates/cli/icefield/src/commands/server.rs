@@ -36,7 +36,7 @@ pub(crate) struct ServerArgs {
     /// Bootstrap a new cluster, if the data directory is empty
     #[arg(long, conflicts_with_all = ["join", "peer"], help_heading = "Joining a cluster")]
     new_cluster: bool,
-    /// Join the cluster of this server, if the directory is empty; may be given several times
+    /// Join the cluster of this server, if the directory is empty; may be repeated
     #[arg(
         long,
         value_name = "URL",
@@ -64,8 +64,8 @@ pub(crate) struct ServerArgs {
     /// Serve plain HTTP on loopback, and accept the token in this file
     #[arg(long, hide = true, value_name = "FILE", conflicts_with = "advertise")]
     plain: Option<PathBuf>,
-    /// Also send the audit log to this destination: `syslog` (or syslog:SOCKET), an https:// URL that accepts JSON lines, or
-    /// @FILE with one of these; may be given several times
+    /// Also send the audit log to this destination: `syslog` (or syslog:SOCKET), an https:// URL that accepts JSON lines, or @FILE with one
+    /// of these; may be repeated
     #[arg(long, env = "ICEFIELD_AUDIT_TO", hide_env_values = true, value_name = "SINK")]
     audit_to: Vec<String>,
     /// The directory of executables that telemetry() may run for alerts
@@ -83,7 +83,7 @@ pub(crate) struct ServerArgs {
     data: PathBuf,
     #[command(flatten)]
     chrony: ChronyArgs,
-    /// End when the process that started this one ends
+    /// Exit when the parent process exits
     #[arg(long, hide = true, value_name = "PID")]
     die_with_parent: Option<i32>,
 }

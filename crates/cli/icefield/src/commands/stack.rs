@@ -29,7 +29,7 @@ enum StackCommand {
     Remove {
         /// The stack
         name: StackName,
-        /// Do not ask
+        /// Skip the confirmation prompt
         #[arg(short, long)]
         yes: bool,
     },

@@ -55,7 +55,7 @@ enum VolumeCommand {
     Release {
         /// The replica, like db/0, or the job
         owner: VolumeOwner,
-        /// Do not ask
+        /// Skip the confirmation prompt
         #[arg(short, long)]
         yes: bool,
     },
@@ -77,7 +77,7 @@ enum VolumeCommand {
     },
     /// Allows the next release of a service or job to drop one of its volumes
     ///
-    /// Without this, a file that removes or renames the volume's key is refused. The data stays on its node, orphaned.
+    /// Without this, a file that removes or renames the volume's key is rejected. The data stays on its node, orphaned.
     Detach {
         /// The service or the job
         service: ServiceName,
@@ -88,7 +88,7 @@ enum VolumeCommand {
     ///
     /// Replicas with volumes are then stopped and started as the restored spec says. Conflicts between copies must be resolved first.
     Resume {
-        /// Do not ask
+        /// Skip the confirmation prompt
         #[arg(short, long)]
         yes: bool,
     },
@@ -101,7 +101,7 @@ enum VolumeCommand {
         /// Delete only this volume
         #[arg(long)]
         id: Option<VolumeId>,
-        /// Do not ask
+        /// Skip the confirmation prompt
         #[arg(short, long)]
         yes: bool,
     },

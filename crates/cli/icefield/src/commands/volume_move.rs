@@ -27,10 +27,10 @@ pub(super) struct MoveArgs {
     owner: VolumeOwner,
     /// The node that gets its volumes
     node: Name,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(short, long)]
     yes: bool,
-    /// Return at once, without watching the move
+    /// Return immediately, without waiting for completion
     #[arg(long)]
     no_wait: bool,
 }

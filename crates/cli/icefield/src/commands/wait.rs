@@ -17,10 +17,10 @@ use crate::{connect, output};
 /// The options that control waiting for a change to complete.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct WaitArgs {
-    /// Return at once, without following
+    /// Return immediately, without waiting for completion
     #[arg(long)]
     no_wait: bool,
-    /// The longest time to follow
+    /// The maximum time to wait
     #[arg(long, value_name = "TIME", default_value = "10m")]
     timeout: Millis,
 }
@@ -35,7 +35,7 @@ impl WaitArgs {
 /// The progress of a service that a command is waiting for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum WaitState {
-    /// The change is under way; holds what it waits for.
+    /// The change is in progress; holds what it waits for.
     Waiting(String),
     /// The rollout must be promoted or resumed manually; holds its message.
     NeedsApproval(String),

@@ -12,7 +12,7 @@ use crate::render::LiveText;
 use crate::{connect, output, render};
 
 
-/// The longest time that a request waits for a change.
+/// The long-poll timeout.
 const MAX_WAIT: Duration = Duration::from_secs(30);
 
 pub(super) fn run(cluster: &ClusterArgs, json: JsonArgs, stale: StaleArgs) -> Result<u8, CommandError> {

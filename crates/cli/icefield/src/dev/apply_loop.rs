@@ -9,9 +9,9 @@ use crate::command_error::CommandError;
 use crate::connect::NO_WAIT;
 use crate::packages::{self, SendError};
 
-/// The longest time for the servers to start and elect a leader.
+/// The timeout for the servers to start and elect a leader.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// The longest time for agents to register before the spec is applied without them.
+/// The timeout for agents to register before the spec is applied without them.
 const AGENTS_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 

@@ -35,14 +35,14 @@ pub(super) struct DevCluster {
     git: Option<(RunningGit, Supervised)>,
     /// The reservations of the servers' ports.
     reserved: Vec<ReservedPort>,
-    /// The agents by node, each with the address where it answers DNS.
+    /// The agents by node, each with the address where it serves DNS.
     nodes: BTreeMap<Name, (SocketAddr, Supervised)>,
     notes: mpsc::UnboundedSender<String>,
 }
 
 /// The shutdown timeout of a server.
 const SERVER_TIMEOUT: Duration = Duration::from_secs(3);
-/// The longest time for an agent to stop its replicas. Then it is killed.
+/// The timeout for an agent to stop its replicas. Then it is killed.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(12);
 
 impl DevCluster {
@@ -73,7 +73,7 @@ impl DevCluster {
         })
     }
 
-    /// Starts `count` servers, each on a port of its own.
+    /// Starts `count` servers, each on its own port.
     pub(super) fn start_servers(&mut self, count: u8) -> Result<(), CommandError> {
         let mut peers = Vec::new();
         for number in 1..=count {
@@ -198,7 +198,7 @@ impl DevCluster {
         self.servers.values().map(|(url, _)| url.clone()).collect()
     }
 
-    /// Returns the address where one of the nodes answers DNS; `None` if there is no node.
+    /// Returns the address where one of the nodes serves DNS; `None` if there is no node.
     pub(super) fn dns(&self) -> Option<SocketAddr> {
         self.nodes.values().map(|(dns, _)| *dns).next()
     }

@@ -27,7 +27,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Starts the cluster in the background and waits until all of it is healthy, for `limit` at most.
 pub(crate) fn detach(options: &Options, arguments: &[OsString], limit: Duration) -> Result<u8, CommandError> {
-    // Mistakes in the file are shown here, and not in the log of the background process.
+    // Errors in the file are shown here, and not in the log of the background process.
     let mut spec = options.source.load()?.spec;
     for line in skip_unrunnable(&mut spec, &options.build.nix)? {
         output::line(&line)?;

@@ -37,7 +37,7 @@ impl TrackedApply {
     pub(super) fn updates(&mut self, status: &Status) -> Option<String> {
         match status.revision {
             Some(revision) if revision == self.revision => self.is_applied = true,
-            // Someone has applied another file by hand, or has set a secret.
+            // Someone has applied another file manually, or has set a secret.
             Some(revision) if self.is_applied => {
                 *self = Self::new(revision, Instant::now());
                 self.is_applied = true;
@@ -60,7 +60,7 @@ impl TrackedApply {
     }
 }
 
-/// Returns the progress of an apply as text for people, with a line for each reason.
+/// Returns the progress of an apply as human-readable text, with a line for each reason.
 fn text(now: &Progress, took: Duration) -> Option<String> {
     let took = took.as_secs_f64();
     let (head, lines) = match now {

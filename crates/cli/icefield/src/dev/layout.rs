@@ -41,7 +41,7 @@ fn make_traversable(directory: &Path) -> io::Result<()> {
 pub(crate) struct Running {
     /// The version of the file format.
     pub(crate) schema: u32,
-    /// The process id of `icefield dev`.
+    /// The PID of `icefield dev`.
     pub(crate) pid: u32,
     /// The source file that is applied.
     pub(crate) file: PathBuf,
@@ -65,7 +65,7 @@ pub(crate) struct RunningServer {
     pub(crate) name: String,
     /// The server's URL.
     pub(crate) api: String,
-    /// Its process id; `None` while it is being restarted.
+    /// Its PID; `None` while it is being restarted.
     pub(crate) pid: Option<u32>,
 }
 
@@ -74,9 +74,9 @@ pub(crate) struct RunningServer {
 pub(crate) struct RunningNode {
     /// The node's name.
     pub(crate) name: String,
-    /// Its process id; `None` while it is being restarted, or after `kill-node`.
+    /// Its PID; `None` while it is being restarted, or after `kill-node`.
     pub(crate) pid: Option<u32>,
-    /// The address where it answers DNS.
+    /// The address where it serves DNS.
     pub(crate) dns: Option<SocketAddr>,
 }
 

@@ -1,4 +1,4 @@
-//! A whole cluster on this machine: servers and agents, each a process of its own, supervised by `icefield dev`.
+//! A whole cluster on this machine: servers and agents, each its own process, supervised by `icefield dev`.
 
 mod apply_loop;
 mod cluster;

@@ -9,7 +9,7 @@ use super::registry::Registry;
 use crate::command_error::CommandError;
 use crate::output;
 
-/// The longest time for the supervisor to notice that the agent is gone.
+/// The timeout for the supervisor to notice that the agent is gone.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -63,7 +63,7 @@ fn kill_agent(layout: &Layout, name: &str, pid: u32) {
     let directory = layout.node(name);
     let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     if command.split(|byte| *byte == 0).any(|argument| argument == directory.as_os_str().as_encoded_bytes()) {
-        // The process may have ended by itself meanwhile.
+        // The process may have already exited.
         let _ = pidfd_send_signal(&process, Signal::KILL);
     }
 }

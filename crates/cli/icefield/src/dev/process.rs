@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 /// A dev cluster process that is restarted whenever it exits.
 #[derive(Debug)]
 pub(super) struct Supervised {
-    /// The current process id; `None` while it does not run.
+    /// The current PID; `None` while it does not run.
     pub(super) pid: watch::Receiver<Option<u32>>,
     stop: watch::Sender<bool>,
     task: JoinHandle<()>,
@@ -118,14 +118,14 @@ impl ProcessSpec {
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
             .stderr(log)
-            // A process group of its own, so that Ctrl-C in the terminal reaches only `dev`.
+            // A separate process group, so that Ctrl-C in the terminal reaches only `dev`.
             .process_group(0)
             .spawn()
     }
 
     async fn end(&self, child: &mut Child) {
         if let Some(pid) = child.id().and_then(|pid| Pid::from_raw(pid.cast_signed())) {
-            // The process may have ended by itself meanwhile.
+            // The process may have already exited.
             let _ = kill_process(pid, self.end);
         }
         if tokio::time::timeout(self.shutdown_timeout, child.wait()).await.is_err() {

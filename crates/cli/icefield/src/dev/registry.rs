@@ -11,7 +11,7 @@ use crate::command_error::CommandError;
 use crate::home::home;
 use crate::private_files::{existing_directory, private_directory, read_private};
 
-/// The list of this user's dev clusters, which lets commands find them by themselves.
+/// The list of this user's dev clusters, which lets commands find them automatically.
 #[derive(Debug)]
 pub(crate) struct Registry {
     directory: PathBuf,

@@ -4,7 +4,7 @@ use icefield_spec::{Name, Spec};
 
 use crate::command_error::CommandError;
 
-/// The largest number of agents. More would be a load test, not development.
+/// The maximum number of agents. More would be a load test, not development.
 pub(super) const MAX_AGENTS: u64 = 64;
 
 /// Returns the nodes that get an agent: all declared ones, or only `sample` of them.

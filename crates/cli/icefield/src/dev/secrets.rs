@@ -37,7 +37,7 @@ impl DevSecrets {
         Ok(Self { given })
     }
 
-    /// Sets the secrets that were given. It is done once, so values that a person sets later stay.
+    /// Sets the secrets that were given. It is done once, so values that a user sets later stay.
     pub(super) async fn set_given(&self, client: &Client) -> Result<(), ClientError> {
         for ((namespace, name), value) in &self.given {
             set(client, namespace.as_ref(), name, value.clone()).await?;

@@ -53,7 +53,7 @@ pub(crate) struct Options {
 
 /// The interval for checks of files and processes.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// The longest time that a request waits for a new status.
+/// The long-poll timeout.
 const MAX_WAIT: Duration = Duration::from_secs(5);
 
 /// Runs the cluster until Ctrl-C or SIGTERM, then shuts it down.
@@ -233,7 +233,7 @@ impl Session<'_> {
         }
     }
 
-    /// Starts agents for the nodes of a spec that someone has applied by hand.
+    /// Starts agents for the nodes of a spec that someone has applied manually.
     fn start_joining(&mut self, status: &Status) -> Result<(), CommandError> {
         let joining = status.nodes.iter().filter(|node| node.state == NodeState::Joining);
         let joining: Vec<Name> = joining.map(|node| node.name.clone()).collect();

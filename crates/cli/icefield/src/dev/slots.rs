@@ -21,7 +21,7 @@ pub(crate) struct Slots {
     servers: BTreeMap<String, u16>,
     /// The slot of each node, by name. It determines the node's address and ports.
     nodes: BTreeMap<String, u16>,
-    /// The port that all nodes answer DNS on, each at its own address.
+    /// The port that all nodes serve DNS on, each at its own address.
     dns: Option<u16>,
 }
 
@@ -55,7 +55,7 @@ impl Slots {
     fn new(seed: &str) -> Self {
         let digits = Revision::of(seed).to_string();
         let byte = |at: usize| u8::from_str_radix(&digits[at..at + 2], 16).unwrap_or_default();
-        // This machine's own services may listen on 127.0.x.y, so that is left out.
+        // This machine's own services may listen on 127.0.x.y, so that is omitted.
         Self { network: [64 + byte(0) % 128, byte(2)], servers: BTreeMap::new(), nodes: BTreeMap::new(), dns: None }
     }
 
@@ -81,7 +81,7 @@ impl Slots {
         Ok((port, reserved))
     }
 
-    /// Returns the port on which nodes answer DNS: the same as before, or a free one.
+    /// Returns the port on which nodes serve DNS: the same as before, or a free one.
     pub(crate) fn dns(&mut self) -> Result<u16, CommandError> {
         let port = match self.dns {
             Some(port) => port,
@@ -109,7 +109,7 @@ impl Slots {
         };
         let first = FIRST_PORT + slot * PORTS_PER_NODE;
         let ports = PortRange::new(first, first + PORTS_PER_NODE - 1).unwrap_or_default();
-        // 127.a.b.1 is left out, because it looks like a gateway.
+        // 127.a.b.1 is omitted, because it looks like a gateway.
         let [a, b] = self.network;
         Ok((Ipv4Addr::new(127, a, b, u8::try_from(slot + 2).unwrap_or(u8::MAX)), ports))
     }

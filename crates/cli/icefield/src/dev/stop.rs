@@ -55,7 +55,7 @@ fn end(layout: &Layout) -> Result<(), CommandError> {
         .ok_or_else(|| CommandError::new(format!("no PID recorded in {}", layout.root().display())))?;
     let process = pidfd_open(pid, PidfdFlags::empty()).map_err(|error| fail(&error))?;
     pidfd_send_signal(&process, Signal::TERM).map_err(|error| fail(&error))?;
-    // A pidfd is readable once its process has ended.
+    // A pidfd is readable once its process has exited.
     let ended = poll(&mut [PollFd::new(&process, PollFlags::IN)], Some(&TIMEOUT)).map_err(|error| fail(&error))?;
     if ended == 0 {
         return Err(CommandError::new("timed out waiting for the dev cluster to stop").hint(format!("kill -9 {}", pid.as_raw_nonzero())));
@@ -83,8 +83,8 @@ fn clear(registry: &Registry, layout: &Layout) {
     remove_leftovers(registry, layout, is_temporary);
 }
 
-/// Removes the data directory of a cluster that has ended, if it is temporary, and then its entry in the registry. The entry stays
-/// if the directory cannot be removed, so that the next sweep tries again.
+/// Removes the data directory of a stopped cluster, if it is temporary, and then its entry in the registry. The entry stays if the
+/// directory cannot be removed, so that the next sweep tries again.
 pub(super) fn remove_leftovers(registry: &Registry, layout: &Layout, is_temporary: bool) {
     if is_temporary && let Err(error) = layout.remove() {
         output::print_to_stderr(&format!("cannot remove {}: {error}\n", layout.root().display()));

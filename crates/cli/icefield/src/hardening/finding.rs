@@ -31,7 +31,7 @@ pub(crate) enum Outcome {
     Skipped,
 }
 
-/// The largest number of lines that a finding shows.
+/// The maximum number of lines that a finding shows.
 const MAX_SHOWN: usize = 10;
 
 impl Finding {

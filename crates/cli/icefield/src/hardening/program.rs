@@ -10,7 +10,7 @@ use procfs::{ProcError, ProcResult};
 /// A running server, agent or cache of Icefield on this machine, as the kernel describes it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Daemon {
-    /// Its process id.
+    /// Its PID.
     pub(crate) pid: i32,
     /// Its subcommand.
     pub(crate) role: Role,
@@ -72,7 +72,7 @@ impl Daemon {
             match process.and_then(|process| Self::of(&process)) {
                 Ok(program) => found.extend(program),
                 Err(ProcError::PermissionDenied(_)) => hidden += 1,
-                // The process has ended meanwhile.
+                // The process has exited meanwhile.
                 Err(_) => {}
             }
         }

@@ -14,7 +14,7 @@ use super::manifest::{Blobs, Descriptor, MAX_DOCUMENT_SIZE, digest_of, store_ima
 use super::store::ImageStore;
 use crate::command_error::CommandError;
 
-/// The most bytes in an archive when it is decompressed.
+/// The maximum number of bytes in an archive when it is decompressed.
 const MAX_ARCHIVE_SIZE: u64 = 16 << 30;
 
 /// An image in the `manifest.json` of `docker save`.

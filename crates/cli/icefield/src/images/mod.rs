@@ -33,7 +33,7 @@ pub(crate) struct ImageSources<'a> {
     pub(crate) cluster: Option<&'a ClusterArgs>,
     /// Prefetched registry credentials.
     pub(crate) logins: &'a [(RegistryLoginRequest, RegistryLogin)],
-    /// The longest time for one build.
+    /// The timeout for one build.
     pub(crate) timeout: Duration,
     pub(crate) listener: &'a dyn BuildListener,
 }

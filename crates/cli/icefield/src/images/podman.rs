@@ -20,7 +20,7 @@ use crate::packages::within;
 
 /// The number of Podman's last lines that an error shows.
 const MAX_ERROR_LINES: usize = 12;
-/// The most files of a build that `icefield dev` watches.
+/// The maximum number of files of a build that `icefield dev` watches.
 const MAX_WATCHED_FILES: usize = 5_000;
 
 /// Builds an image for each system of the cluster. Podman's cache makes that quick if nothing has changed.

@@ -29,7 +29,7 @@ fn records() -> Result<PathBuf, CommandError> {
     Ok(home()?.join("packages/images"))
 }
 
-/// Returns the packages of the images that were used lately, and forgets all others.
+/// Returns the packages of the images that were used recently, and forgets all others.
 pub(crate) fn recently_used() -> Vec<icefield_cache::StorePath> {
     let mut used = Vec::new();
     for entry in records().into_iter().filter_map(|directory| fs::read_dir(directory).ok()).flatten().flatten() {

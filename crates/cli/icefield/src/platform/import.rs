@@ -13,7 +13,7 @@ use crate::commands::find_compose_file;
 /// The limit on the total size of imported manifests, in bytes.
 pub const MAX_INPUT_SIZE: usize = 32 << 20;
 
-/// The most levels of directories that are searched for manifests.
+/// The maximum number of levels of directories that are searched for manifests.
 const MAX_DEPTH: usize = 3;
 
 /// The options of `import`.
@@ -21,7 +21,7 @@ const MAX_DEPTH: usize = 3;
 pub struct ManifestImport<'a> {
     /// The running cluster to import from instead of `source`, if it names a platform.
     pub on: &'a OnArgs,
-    /// A file, a directory, or `-` for standard input.
+    /// A file, a directory, or `-` for stdin.
     pub source: &'a Path,
     /// The name for the declared cluster.
     pub cluster: Option<&'a Name>,
@@ -29,7 +29,7 @@ pub struct ManifestImport<'a> {
 }
 
 impl ManifestImport<'_> {
-    /// Returns the platform that the input is from; `None` for Compose files and flakes. Standard input is left for the add-on.
+    /// Returns the platform that the input is from; `None` for Compose files and flakes. Stdin is left for the add-on.
     pub(crate) fn platform(&self) -> Result<Option<Platform>, CommandError> {
         let source = self.source;
         if self.on.on.is_some() {
@@ -58,7 +58,7 @@ impl ManifestImport<'_> {
         texts.map_err(|error| CommandError::caused_by(format!("cannot read {}", self.source.display()), &error))
     }
 
-    /// Writes the declaration to the file of `--out`, which must not exist, or else to standard output.
+    /// Writes the config file to the file of `--out`, which must not exist, or else to stdout.
     pub fn write(&self, starlark: &str) -> Result<(), CommandError> {
         crate::commands::import::write(self.out, starlark)
     }

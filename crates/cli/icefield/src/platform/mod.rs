@@ -143,7 +143,7 @@ pub enum Intent {
 /// The exit code of a plan with changes.
 pub const CHANGES: u8 = 2;
 
-/// Asks for confirmation unless `yes`. Fails if the user declines, or standard input is not a terminal.
+/// Asks for confirmation unless `yes`. Fails if the user declines, or stdin is not a terminal.
 pub fn ask(yes: bool, question: &str) -> Result<(), CommandError> {
     if yes || confirmed(question)? { Ok(()) } else { Err(CommandError::new("not applied")) }
 }

@@ -8,7 +8,7 @@ use super::{Intent, KubernetesArgs, ManifestImport, OnArgs, Platform, RolloutReq
 use crate::cli::Cli;
 use crate::command_error::CommandError;
 
-/// A built-in command that the add-on of a platform carries out.
+/// A built-in command that the add-on of a platform runs.
 #[derive(Debug)]
 pub enum Task<'a> {
     /// `plan` or `apply`.
@@ -48,7 +48,7 @@ pub enum Task<'a> {
     Rebalance {
         /// The cluster.
         on: &'a OnArgs,
-        /// The time to search for a better layout.
+        /// The time to search for a better placement.
         search_time: Duration,
         /// The limit on the number of moved replicas.
         max_moves: Option<u32>,
@@ -75,7 +75,7 @@ pub struct DeployTask<'a> {
     pub kubernetes: &'a KubernetesArgs,
     /// True to adopt existing objects that are not part of the stack.
     pub take_over: bool,
-    /// True to continue if some replicas fit nowhere.
+    /// True to continue if some replicas are unschedulable.
     pub allow_unplaced: bool,
     /// The choice between showing and making the changes.
     pub intent: Intent,

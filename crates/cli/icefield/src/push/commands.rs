@@ -39,7 +39,7 @@ enum SshCommand {
     },
 }
 
-/// Carries out a command, and returns the exit code.
+/// Runs a command, and returns the exit code.
 pub(super) fn run(session: &Session, build_settings: &BuildSettings, words: &[String]) -> Result<u8, CommandError> {
     let command = match SshCommandLine::try_parse_from(words) {
         Ok(line) => line.command,

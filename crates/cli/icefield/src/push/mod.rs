@@ -40,7 +40,7 @@ struct Pipeline<'a> {
     say: &'a (dyn Fn(&str) + Sync),
 }
 
-/// Carries out the task of a session, and returns the exit code.
+/// Runs the task of a session, and returns the exit code.
 pub(crate) fn run(session: &Session, build_settings: &BuildSettings) -> Result<u8, CommandError> {
     match &session.ticket.task {
         Task::Git(request) => Ok(serve_git(session, request, &deploy::Deploys { session, build_settings })),

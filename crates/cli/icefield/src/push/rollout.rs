@@ -30,7 +30,7 @@ const MAX_LOGS_SHOWN: usize = 3;
 /// The options for waiting on a rollout.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Waiting {
-    /// True to return at once.
+    /// True to return immediately.
     pub(super) skips: bool,
     /// True to promote canaries automatically.
     pub(super) promotes: bool,
@@ -45,7 +45,7 @@ pub(super) fn withdrawal(stack: &Stack, to: Option<&Release>, cluster: &Spec) ->
 }
 
 impl Pipeline<'_> {
-    /// Shows what a request would change, and refuses it if replicas would fit nowhere.
+    /// Shows what a request would change, and rejects it if replicas would be unschedulable.
     pub(super) fn plan(&self, request: &ApplyRequest) -> Result<PlanReport, CommandError> {
         let report = self.session.wait(self.client.plan(request))?;
         let is_same = report.changes.is_empty() && report.unplaced.is_empty();

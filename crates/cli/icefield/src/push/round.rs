@@ -290,7 +290,7 @@ fn pinned_digests(spec: &mut Spec) -> Vec<Edit> {
 
 /// Returns the texts of the Starlark files in `directory` and below, by their paths within `source`. No link is followed.
 fn declaration_files(source: &Path, directory: &Path) -> BTreeMap<PathBuf, String> {
-    /// The most bytes that are read in all.
+    /// The maximum number of bytes that are read in all.
     const MAX_BYTES: u64 = 16 << 20;
     let mut files = BTreeMap::new();
     let mut directories = vec![PathBuf::new()];

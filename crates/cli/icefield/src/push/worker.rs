@@ -26,7 +26,7 @@ pub(super) const CLOSURES: &str = "closures";
 /// A build request for a sandbox.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct BuildJob {
-    /// The directory of the commit with the declaration.
+    /// The directory of the commit with the config file.
     pub(super) directory: String,
     pub(super) policy: PushPolicy,
     pub(super) step: BuildStep,
@@ -35,7 +35,7 @@ pub(crate) struct BuildJob {
 /// The two steps of a build. Most pushes need only the first one, in which no program of the repository runs.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum BuildStep {
-    /// Evaluates the declaration, and packs its files if that is all it needs. It has no network.
+    /// Evaluates the config file, and packs its files if that is all it needs. It has no network.
     Evaluate { team: Option<Box<TeamContext>>, branch: BranchName, variables: BTreeMap<String, String> },
     /// Downloads and builds what an evaluated spec needs.
     Build { spec: Box<Spec>, logins: Vec<(RegistryLoginRequest, RegistryLogin)> },
@@ -55,7 +55,7 @@ pub(super) fn units(spec: &mut Spec) -> impl Iterator<Item = (Option<&Name>, &mu
     services.chain(spec.jobs.values_mut().map(|job| (job.namespace.as_ref(), &mut job.unit)))
 }
 
-/// Carries out a job, and returns the exit code.
+/// Runs a job, and returns the exit code.
 pub(crate) fn work(job: BuildJob, build: BuildOptions) -> u8 {
     let Err(error) = answer(job, build) else { return 0 };
     // The pusher can neither read the server's files nor give it options.
@@ -208,7 +208,7 @@ fn export_closures(spec: &mut Spec, build: &BuildOptions) -> Result<(), CommandE
     Ok(())
 }
 
-/// Writes the settings with which Podman builds here: without cgroups, networks and a runtime of its own.
+/// Writes the settings with which Podman builds here: without cgroups, networks and its own runtime.
 fn configure_podman() -> io::Result<()> {
     const OVERLAYFS: i64 = 0x794c_7630;
     // The overlay driver does not work on top of overlayfs.

@@ -80,7 +80,7 @@ fn chart(Forecast { past, expected, autoscale, .. }: &Forecast) -> String {
     format!("{text}{}\n{}\n", style(axis.trim_end()).dim(), style(key).dim())
 }
 
-/// Returns what each rule would have cost and lost, and the declaration for the best one.
+/// Returns what each rule would have cost and lost, and the config file for the best one.
 pub(crate) fn replay(replay: &Replay) -> String {
     let Replay { service, autoscale, fixed, measured, start, budget, outcomes, proposed, .. } = replay;
     if measured.get() == 0 {

@@ -3,7 +3,7 @@ use icefield_api::{Condition, ConditionKind, Severity};
 use crate::paint::style;
 use crate::render::event::time;
 
-/// The most conditions that are listed. `--json` has all.
+/// The maximum number of conditions that are listed. `--json` has all.
 const MAX_LINES: usize = 20;
 
 /// Returns a line for each condition, with what to do about it.

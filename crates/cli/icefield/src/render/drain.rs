@@ -5,9 +5,9 @@ use icefield_spec::Name;
 use crate::paint::style;
 use crate::render::{Table, count};
 
-/// The largest number of replicas that are listed one by one.
+/// The maximum number of replicas that are listed one by one.
 const MAX_LISTED: usize = 40;
-/// The largest number of remaining replicas that are named while a drain is followed.
+/// The maximum number of remaining replicas that are named while a drain is followed.
 const MAX_NAMED: usize = 12;
 
 /// Returns a line for each replica with what a drain of its node would do to it.

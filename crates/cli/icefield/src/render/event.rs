@@ -5,8 +5,7 @@ use jiff::tz::TimeZone;
 use crate::paint::{one_line, style};
 use crate::render::Table;
 
-/// Returns an event as a line, with the person who asked for it. `width` is that of the subject's column; `dated` adds the date
-/// to the time.
+/// Returns an event as a line, with the user who asked for it. `width` is that of the subject's column; `dated` adds the date to the time.
 pub(crate) fn event(event: &Event, width: usize, dated: bool) -> String {
     let subject = match event.kind {
         EventKind::Apply | EventKind::Rollout | EventKind::Job => style(&event.subject).cyan(),
@@ -16,7 +15,7 @@ pub(crate) fn event(event: &Event, width: usize, dated: bool) -> String {
         EventKind::Objective | EventKind::Alert | EventKind::Mesh => style(&event.subject).red(),
         EventKind::Note => style(&event.subject).bold(),
     };
-    // In a cluster without certificates, everybody is `local`.
+    // In a cluster without TLS, everybody is `local`.
     let by = event.by.as_deref().filter(|by| *by != "local");
     let by = by.map_or_else(String::new, |by| format!("  {}", style(format!("({by})")).dim()));
     let error = event.error.map_or_else(String::new, |error| format!("  {}", style(format!("(±{error})")).dim()));

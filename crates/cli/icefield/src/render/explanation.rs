@@ -6,7 +6,7 @@ use icefield_placement::{Exclusion, Explanation, ScorePart};
 use crate::paint::style;
 use crate::render::{Table, count};
 
-/// The largest number of replicas that are explained in full. If there are more, they get an overview.
+/// The maximum number of replicas that are explained in full. If there are more, they get an overview.
 const MAX_DETAILED: usize = 3;
 
 /// Explains why each replica of a service is where it is. `option` is added to the command that it suggests.
@@ -119,7 +119,7 @@ fn verdict(node: &str, explanation: &Explanation) -> String {
     }
 }
 
-/// Returns the explanation for replicas that fit nowhere, all for the same reasons.
+/// Returns the explanation for unschedulable replicas, all for the same reasons.
 fn unschedulable_block(replicas: &[&ExplainedReplica]) -> String {
     let [first, rest @ ..] = replicas else { return String::new() };
     let explanation = &first.explanation;

@@ -42,8 +42,8 @@ fn log_sink(trouble: &LogSinkFailure) -> Vec<String> {
     notes
 }
 
-/// Returns a summary of a node: its conditions, its own messages, the progress of its NixOS system, and its drift. Messages about
-/// limits are left out if they are `shown_elsewhere`, for all nodes together.
+/// Returns a summary of a node: its conditions, its own messages, the progress of its NixOS system, and its drift. Messages about limits
+/// are omitted if they are `shown_elsewhere`, for all nodes together.
 fn note(node: &NodeStatus, all: &[Condition], shown_elsewhere: bool) -> String {
     let mut parts = conditions::notes(all, "node", node.name.as_str());
     parts.extend(messages(node).filter(|message| !shown_elsewhere || !is_about_limits(message)).map(str::to_owned));
@@ -77,7 +77,7 @@ pub(crate) fn nodes(nodes: &[NodeStatus], all: &[Condition]) -> String {
             NodeState::Lost => style(node.state).red().to_string(),
             _ => style(node.state).yellow().to_string(),
         };
-        // The label `node` is the node's name, which has a column of its own.
+        // The label `node` is the node's name, which has its own column.
         let labels = node.labels.iter().filter(|(label, _)| *label != "node");
         let labels: Vec<String> = labels.map(|(label, value)| format!("{label}={value}")).collect();
         table.row([

@@ -8,7 +8,7 @@ use crate::paint::{one_line, style};
 use crate::render::count;
 use crate::render::scale::planned_scale;
 
-/// The largest number of a service's replicas that are listed one by one.
+/// The maximum number of a service's replicas that are listed one by one.
 const MAX_LISTED: usize = 12;
 
 /// Returns the changes that an apply would make, and where replicas would go.

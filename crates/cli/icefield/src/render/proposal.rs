@@ -7,7 +7,7 @@ use icefield_placement::{Change, ChangeKind};
 use crate::paint::style;
 use crate::render::{Table, count, time};
 
-/// The largest number of changes that are listed one by one.
+/// The maximum number of changes that are listed one by one.
 const MAX_LISTED: usize = 40;
 
 /// Returns a description of a plan: its inputs, the results of its solvers, its moves and its reservations.

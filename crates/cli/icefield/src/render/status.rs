@@ -7,7 +7,7 @@ use crate::render::namespace::own_namespace;
 use crate::render::rollout_state::rollout_state;
 use crate::render::{Table, bases, jobs, nodes, scaled, sizes};
 
-/// Returns the whole status of a cluster in at most `rows` lines. If it does not fit, replicas are left out first.
+/// Returns the whole status of a cluster in at most `rows` lines. If it does not fit, replicas are omitted first.
 pub(crate) fn status(status: &Status, rows: usize) -> String {
     let head = head(status);
     let services = services(&status.services);

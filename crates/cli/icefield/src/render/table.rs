@@ -30,7 +30,7 @@ impl Table {
         self.rows.push(cells.into_iter().map(one_line).collect());
     }
 
-    /// Returns the table as lines without white space at their ends. Columns that are empty below their heading are left out.
+    /// Returns the table as lines without whitespace at their ends. Columns that are empty below their heading are omitted.
     pub fn render(&self) -> String {
         let columns = self.rows.iter().map(Vec::len).max().unwrap_or(0);
         let used: Vec<bool> = (0..columns)

@@ -109,8 +109,7 @@ pub(crate) struct AgentArgs {
     /// A binary cache to try before the substituters in Nix's configuration; may be repeated
     #[arg(long, value_name = "URL", help_heading = "Nix")]
     substituter: Vec<String>,
-    /// Trust store paths that are signed with this key (NAME:BASE64), besides the keys in Nix's own configuration; may be given
-    /// several times
+    /// Trust store paths that are signed with this key (NAME:BASE64), besides the keys in Nix's own configuration; may be repeated
     #[arg(long, value_name = "KEY", help_heading = "Nix")]
     trusted_key: Vec<String>,
     /// The address on which closures are served to other nodes [default: a free port on the --listen address]
@@ -128,7 +127,7 @@ pub(crate) struct AgentArgs {
     /// Serve service discovery DNS on this address: one of this node, or a loopback address such as 127.0.0.1:53
     #[arg(long, value_name = "ADDRESS:PORT", help_heading = "DNS")]
     dns: Option<SocketAddr>,
-    /// Forward all other DNS queries to this resolver, instead of those in /etc/resolv.conf; may be given several times
+    /// Forward all other DNS queries to this resolver, instead of those in /etc/resolv.conf; may be repeated
     #[arg(long, value_name = "ADDRESS:PORT", help_heading = "DNS")]
     dns_forward: Vec<SocketAddr>,
     /// Serve /metrics on this address, without authentication or TLS. Servers also proxy these metrics to authenticated clients
@@ -141,7 +140,7 @@ pub(crate) struct AgentArgs {
     /// The token file of a local plain HTTP cluster
     #[arg(long, hide = true, value_name = "FILE")]
     plain: Option<PathBuf>,
-    /// End when the process that started this one ends
+    /// Exit when the parent process exits
     #[arg(long, hide = true, value_name = "PID")]
     die_with_parent: Option<i32>,
 }
@@ -175,7 +174,7 @@ pub(crate) fn run(arguments: AgentArgs) -> Result<u8, CommandError> {
         (None, Security::Plain(_)) => (Ipv4Addr::LOCALHOST, api_port).into(),
         (None, Security::Tls(_)) => (resolve(&arguments.address)?, api_port).into(),
     };
-    // A cluster without certificates runs on this machine only.
+    // A cluster without TLS runs on this machine only.
     let is_local = matches!(security, Security::Plain(_));
     let sources = Sources {
         substituters: arguments.substituter.clone(),
@@ -284,8 +283,8 @@ fn system(arguments: &AgentArgs, sources: &Sources) -> Option<SystemConfig> {
     let profile = arguments.system_profile.clone()?;
     let mut environment = base_environment();
     environment.extend(std::env::vars().filter(|(name, _)| name.starts_with("NIX_")));
-    // The switch may restart the agent. It runs in a unit of its own, so that it survives that; `--pipe` connects its output to
-    // the file that the agent gives it.
+    // The switch may restart the agent. It runs in its own unit, so that it survives that; `--pipe` connects its output to the file that
+    // the agent gives it.
     let isolated = ["systemd-run", "--quiet", "--collect", "--wait", "--pipe", "--unit=icefield-activation"];
     let is_isolated = std::path::Path::new("/run/systemd/system").exists() && arguments.system_run == *"/run";
     Some(SystemConfig {

@@ -90,7 +90,7 @@ pub(crate) enum TokenHolder {
     Pool(PoolLimit),
 }
 
-/// Makes a join token, and registers it with the cluster.
+/// Creates a join token, and registers it with the cluster.
 pub(crate) async fn create(client: &Client, holder: TokenHolder, ttl: Millis) -> Result<JoinToken, CommandError> {
     let token = JoinToken::generate(client.trust().await?.signer);
     let token = token.map_err(|error| CommandError::caused_by("cannot generate a token", &error))?;

@@ -39,7 +39,7 @@ enum TokenCommand {
         /// The token's lifetime, such as 30d, or `forever`
         #[arg(long, value_name = "TIME", default_value_t)]
         ttl: Validity,
-        /// Let the owner push with the public keys in this file, as long as the token is valid; may be given several times
+        /// Let the owner push with the public keys in this file, as long as the token is valid; may be repeated
         #[arg(long, value_name = "FILE")]
         ssh_key: Vec<PathBuf>,
     },
@@ -151,7 +151,7 @@ fn print_expiry(tokens: &UserTokens, name: &Name, id: TokenId) {
     }
 }
 
-/// Makes a new token for an admin. The certificate of the server with the directory `data` authorizes that.
+/// Creates a new token for an admin. The certificate of the server with the directory `data` authorizes that.
 fn recover(cluster: &ClusterArgs, name: &Name, data: &Path) -> Result<u8, CommandError> {
     if cluster.server.is_empty() {
         return Err(

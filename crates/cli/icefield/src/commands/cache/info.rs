@@ -10,7 +10,7 @@ use crate::args::JsonArgs;
 use crate::command_error::CommandError;
 use crate::{connect, output};
 
-/// The most bytes of a response: a narinfo with its references.
+/// The maximum number of bytes of a response: a narinfo with its references.
 const MAX_RESPONSE_SIZE: usize = 4 << 20;
 
 /// Shows a cache's metadata, or the narinfo of a store path
@@ -22,7 +22,7 @@ pub(crate) struct InfoArgs {
     /// The cache: its URL, or a directory
     #[arg(long, value_name = "URL|DIR", default_value = "http://127.0.0.1:7790")]
     from: String,
-    /// Check that this public key (NAME:BASE64) has signed the path; may be given several times, and one of the keys is enough
+    /// Check that this public key (NAME:BASE64) has signed the path; may be repeated, and one of the keys is enough
     #[arg(long, value_name = "KEY", value_parser = public_key)]
     trusted_key: Vec<PublicKey>,
     #[command(flatten)]

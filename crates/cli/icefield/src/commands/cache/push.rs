@@ -25,7 +25,7 @@ pub(crate) struct PushArgs {
     to: String,
     #[command(flatten)]
     store: StoreArgs,
-    /// Sign the paths with the secret key in this file; may be given several times
+    /// Sign the paths with the secret key in this file; may be repeated
     #[arg(long, value_name = "FILE")]
     key: Vec<PathBuf>,
     /// The upload token, or @FILE to read it from a file

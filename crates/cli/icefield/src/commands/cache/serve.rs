@@ -32,14 +32,13 @@ pub(crate) struct ServeArgs {
     /// Serve the paths in the Nix store
     #[arg(long)]
     from_store: bool,
-    /// Sign the paths that are served with the secret key in this file; may be given several times
+    /// Sign the paths that are served with the secret key in this file; may be repeated
     #[arg(long, value_name = "FILE")]
     key: Vec<PathBuf>,
     /// Accept uploads from clients with a token listed in this file, one per line
     #[arg(long, value_name = "FILE", requires = "dir", help_heading = "Uploads")]
     tokens: Option<PathBuf>,
-    /// Accept only paths that this public key (NAME:BASE64) has signed, from clients and from other caches; may be given
-    /// several times
+    /// Accept only paths that this public key (NAME:BASE64) has signed, from clients and from other caches; may be repeated
     #[arg(long, value_name = "KEY", value_parser = public_key)]
     trusted_key: Vec<PublicKey>,
     /// Fetch and store missing paths from this upstream cache; may be repeated, and the first that has a path is used
@@ -71,7 +70,7 @@ pub(crate) struct ServeArgs {
     certificate_key: Option<PathBuf>,
     #[command(flatten, next_help_heading = "Nix store")]
     store: StoreArgs,
-    /// End when the process that started this one ends
+    /// Exit when the parent process exits
     #[arg(long, hide = true, value_name = "PID")]
     die_with_parent: Option<i32>,
 }

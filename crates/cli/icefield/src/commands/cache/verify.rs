@@ -15,8 +15,7 @@ pub(crate) struct VerifyArgs {
     /// The cache's directory
     #[arg(long, value_name = "DIR")]
     dir: PathBuf,
-    /// Also check that this public key (NAME:BASE64) has signed each path; may be given several times, and one of the keys is
-    /// enough
+    /// Also check that this public key (NAME:BASE64) has signed each path; may be repeated, and one of the keys is enough
     #[arg(long, value_name = "KEY", value_parser = public_key)]
     trusted_key: Vec<PublicKey>,
     /// Move corrupt files to .quarantine in the directory, so that they can be pushed again

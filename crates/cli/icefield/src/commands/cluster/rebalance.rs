@@ -28,7 +28,7 @@ pub(crate) struct RebalanceArgs {
     /// The search time in seconds, at most 60
     #[arg(long, value_name = "S", default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=RebalanceRequest::MAX_SECONDS))]
     seconds: u64,
-    /// The largest number of replicas to move [default: a tenth of them, and at least 10]
+    /// The maximum number of replicas to move [default: a tenth of them, and at least 10]
     #[arg(long, value_name = "N")]
     moves: Option<u32>,
     /// The solver; auto runs search and bifurcation in parallel and takes the best valid placement; qaoa runs locally, and needs the
@@ -38,13 +38,13 @@ pub(crate) struct RebalanceArgs {
     /// Reserve capacity for the replicas that auto() services are forecast to need within this time
     #[arg(long, value_name = "TIME", conflicts_with = "on")]
     ahead: Option<Millis>,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(short, long)]
     yes: bool,
-    /// Return at once, without following
+    /// Return immediately, without waiting for completion
     #[arg(long)]
     no_wait: bool,
-    /// The longest time to follow
+    /// The maximum time to wait
     #[arg(long, value_name = "TIME", default_value = "10m")]
     timeout: Millis,
     /// Cancel the rebalancing and release all reservations; completed moves are kept

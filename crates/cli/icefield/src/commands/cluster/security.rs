@@ -25,7 +25,7 @@ enum SecurityCommand {
     /// admin. Changes nothing. Exits with 1 if any check fails, else with 0.
     #[command(verbatim_doc_comment)]
     Check {
-        /// Also check this data directory of a server or an agent that is not running; may be given several times
+        /// Also check this data directory of a server or an agent that is not running; may be repeated
         #[arg(long, value_name = "DIR")]
         data: Vec<PathBuf>,
         #[command(flatten)]

@@ -73,7 +73,7 @@ pub(crate) struct XdsArgs {
 struct DiscoveryRequest {
     version_info: String,
     resource_names: Vec<String>,
-    /// Envoy's reason for refusing the last response.
+    /// Envoy's reason for rejecting the last response.
     error_detail: Option<Value>,
 }
 
@@ -249,7 +249,7 @@ async fn discover(
                 of_kind(&served.borrow_and_update()).iter().filter(is_requested).cloned().collect();
             let version = Revision::of(&resources).to_string();
             if version != request.version_info {
-                // Endpoints are asked for service by service, and are never refused.
+                // Endpoints are asked for service by service, and are never rejected.
                 if key == "name" {
                     offers.throttle(message, &version).await;
                 }

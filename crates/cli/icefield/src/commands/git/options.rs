@@ -29,7 +29,7 @@ pub(super) struct EndpointArgs {
     /// Use plain HTTP on loopback, with the token in this file
     #[arg(long, hide = true, value_name = "FILE")]
     pub(super) plain: Option<PathBuf>,
-    /// End when the process that started this one ends
+    /// Exit when the parent process exits
     #[arg(long, hide = true, value_name = "PID")]
     pub(super) die_with_parent: Option<i32>,
     #[command(flatten)]

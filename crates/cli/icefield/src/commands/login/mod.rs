@@ -21,7 +21,7 @@ pub(crate) struct LoginArgs {
     /// The URL of any server; several may be given, separated by commas. Single sign-on defaults to those of your last login
     #[arg(required_unless_present = "flow", value_delimiter = ',', value_name = "URL")]
     urls: Vec<String>,
-    /// The token. Others on this machine may see it on the command line; standard input is safer
+    /// The token. Others on this machine may see it on the command line; stdin is safer
     #[arg(long, env = "ICEFIELD_TOKEN", hide_env_values = true, value_name = "TOKEN")]
     token: Option<String>,
     #[command(flatten)]

@@ -23,7 +23,7 @@ pub(super) struct SsoLoginArgs {
     /// Single sign-on with a device code, in a browser anywhere
     #[arg(long, group = "flow")]
     device: bool,
-    /// Exchange the OIDC ID token of a CI job, read from standard input
+    /// Exchange the OIDC ID token of a CI job, read from stdin
     #[arg(long, group = "flow")]
     id_token: bool,
     /// The fingerprint of the cluster's CA, for the first single sign-on; `icefield auth sso show` prints it

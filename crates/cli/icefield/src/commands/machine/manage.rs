@@ -25,7 +25,7 @@ pub(super) struct DestroyArgs {
     /// Delete all machines, their network, and their own cluster if they have one
     #[arg(long)]
     all: bool,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(short, long)]
     yes: bool,
 }
@@ -42,7 +42,7 @@ struct MachineJson {
     name: Name,
     pool: Name,
     address: Ipv4Addr,
-    /// The process id of its QEMU; `None` if it is off.
+    /// The PID of its QEMU; `None` if it is off.
     pid: Option<i32>,
     /// The node's state; `None` if the cluster is unreachable.
     node: Option<NodeState>,

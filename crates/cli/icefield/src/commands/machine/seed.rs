@@ -32,7 +32,7 @@ pub(super) struct SeedArgs {
     /// The config file, for a pool of Kubernetes machines, which no Icefield cluster knows about
     #[arg(long, conflicts_with_all = ["shared", "ttl"])]
     file: Option<PathBuf>,
-    /// Set the value that var("NAME") has in --file; may be given several times
+    /// Set var("NAME") in --file; may be repeated
     #[arg(short = 'D', long, value_name = "NAME=VALUE", requires = "file")]
     define: Vec<String>,
     /// The number of machines; by default one for each free name of the pool that has no seed in DIR
@@ -64,7 +64,7 @@ pub(super) struct SeedArgs {
     /// The default gateway
     #[arg(long, value_name = "ADDRESS", requires = "address", help_heading = "Network")]
     gateway: Option<IpAddr>,
-    /// A DNS resolver; may be given several times
+    /// A DNS resolver; may be repeated
     #[arg(long, value_name = "ADDRESS", requires = "address", help_heading = "Network")]
     dns: Vec<IpAddr>,
 }
@@ -72,7 +72,7 @@ pub(super) struct SeedArgs {
 /// The option for logins to new machines.
 #[derive(Debug, Args)]
 pub(super) struct SshKeyArgs {
-    /// Let the public SSH keys in this file log in as root; may be given several times
+    /// Let the public SSH keys in this file log in as root; may be repeated
     #[arg(long, value_name = "FILE")]
     ssh_key: Vec<PathBuf>,
 }

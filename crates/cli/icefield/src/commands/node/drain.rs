@@ -86,7 +86,7 @@ async fn follow(client: &Client, node: &Name, limit: Option<Duration>) -> Result
                 }
                 printed = left;
             }
-            // An election or the restart of a server is over in a moment.
+            // An election or the restart of a server is brief, so retry.
             Err(error) if error.is_transient() => {}
             Err(error) => return Err(error.into()),
         }

@@ -136,7 +136,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &NodeArgs) -> Result<u8, Com
     Ok(0)
 }
 
-/// Asks a person for confirmation if replicas have their data on a node that is to be removed.
+/// Prompts for confirmation if replicas have their data on a node that is to be removed.
 async fn confirm_waiting_replicas(client: &Client, node: &Name) -> Result<(), CommandError> {
     let volumes = client.volumes().await?.volumes;
     let attached = volumes.iter().filter(|volume| volume.node == *node && volume.state.is_attached());

@@ -90,7 +90,7 @@ async fn download(client: &Client, replica: &ReplicaId, path: &str, to: &Path) -
 }
 
 async fn upload(client: &Client, replica: &ReplicaId, from: PathBuf, path: &str) -> Result<u8, CommandError> {
-    // A typing error should not show up in the audit log.
+    // A typo should not show up in the audit log.
     std::fs::symlink_metadata(&from).map_err(|error| CommandError::new(format!("{}: {error}", from.display())))?;
     let request = SessionRequest::Unpack { path: path.to_owned() };
     let session = client.session(&replica.service, replica.index, &request).await?;
@@ -105,7 +105,7 @@ async fn upload(client: &Client, replica: &ReplicaId, from: PathBuf, path: &str)
             let _ = sender.blocking_send(Err(error));
         }
     });
-    // The other side may refuse the rest; it says why in its errors.
+    // The other side may reject the rest; it says why in its errors.
     let (_, ended) = tokio::join!(session.write(received(chunks)), ended(&session));
     drop(session);
     packing.await.map_err(io::Error::other)?;

@@ -12,7 +12,7 @@ use crate::command_error::CommandError;
 /// The read buffer size in bytes.
 const CHUNK_SIZE: usize = 32 << 10;
 
-/// Returns standard input as a stream.
+/// Returns stdin as a stream.
 ///
 /// A dedicated thread reads it, so that a blocked read cannot prevent this process from exiting.
 pub(super) fn standard_input() -> impl Stream<Item = io::Result<Bytes>> + Send + 'static {
@@ -45,7 +45,7 @@ fn read_from<R: io::Read>(
     received(receiver)
 }
 
-/// Writes a stream to standard output or standard error, unchanged.
+/// Writes a stream to stdout or stderr, unchanged.
 pub(super) async fn copy<W: io::Write + 'static>(
     from: impl Stream<Item = Result<Bytes, SessionError>>,
     to: fn() -> W,

@@ -19,7 +19,7 @@ use crate::{output};
 pub(crate) struct ExportArgs {
     /// The replica, like db/0
     replica: String,
-    /// The file to write; - for standard output
+    /// The file to write; - for stdout
     file: PathBuf,
 }
 
@@ -28,7 +28,7 @@ pub(crate) struct ExportArgs {
 pub(crate) struct VolumeImportArgs {
     /// The replica, like db/0
     replica: String,
-    /// The file to read; - for standard input
+    /// The file to read; - for stdin
     file: PathBuf,
     /// Overwrite the replica's existing data
     #[arg(long)]
@@ -74,14 +74,14 @@ pub(crate) async fn import(client: &Client, arguments: &VolumeImportArgs) -> Res
     let VolumeImportArgs { file: path, replace, .. } = arguments;
     let from = match path == Path::new("-") {
         true => None,
-        // A typing error should not show up in the audit log.
+        // A typo should not show up in the audit log.
         false => Some(File::open(path).map_err(|error| CommandError::new(format!("{}: {error}", path.display())))?),
     };
     let replica = choose(client, &arguments.replica).await?;
     let session =
         client.session(&replica.service, replica.index, &SessionRequest::ImportVolumes { replace: *replace }).await?;
     let send = async {
-        // The other side may refuse the rest, and says why at its end.
+        // The other side may reject the rest, and says why at its end.
         let _ = match from {
             Some(from) => session.write(file(from)).await,
             None => session.write(standard_input()).await,

@@ -26,7 +26,7 @@ pub(crate) struct ScaleArgs {
     /// Revert to the replica count in the file
     #[arg(long, conflicts_with = "replicas")]
     reset: bool,
-    /// Go on even if some replicas fit nowhere
+    /// Continue even if some replicas are unschedulable
     #[arg(long)]
     allow_unplaced: bool,
     #[command(flatten)]

@@ -36,7 +36,7 @@ pub(crate) struct UpgradeArgs {
     /// The new binary [default: the running one]
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
-    /// Upgrade only the machine of this server or node; may be given several times
+    /// Upgrade only the machine of this server or node; may be repeated
     #[arg(long, value_name = "NAME")]
     only: Vec<Name>,
     /// The number of nodes that are upgraded at a time, after the first machine
@@ -53,7 +53,7 @@ pub(crate) struct UpgradeArgs {
     ssh_user: String,
     #[command(flatten)]
     ssh: SshArgs,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(short, long)]
     yes: bool,
 }

@@ -21,7 +21,7 @@ use crate::commands::auth::join_token::{self, TokenHolder};
 use crate::commands::machine::kubernetes::{KubernetesSeeder};
 use crate::{connect, output, render};
 
-/// The most machines that can join before the cluster declares them. Each needs a token of its own, and tokens are limited.
+/// The maximum number of machines that can join before the cluster declares them. Each needs its own token, and tokens are limited.
 const MAX_UNDECLARED: usize = 100;
 /// The time allowed for creating one state's machines before their join tokens expire.
 const CREATE_TIMEOUT: Millis = Millis::new(2 * 3_600_000);
@@ -273,7 +273,7 @@ impl<'a> Clusters<'a> {
         let start = Instant::now();
         loop {
             let asked = Instant::now();
-            // An election is over in a moment.
+            // An election is brief, so retry.
             let member_states = self.member_states(&waiting).unwrap_or_default();
             let joined: Vec<&MachineAddress>;
             (joined, waiting) =

@@ -1,7 +1,7 @@
 //! `icefield machine plan` and `apply`: provisions cloud resources with OpenTofu or Terraform.
 //!
-//! A [`survey`] plans every state, and is shown. Then [`steps`] carries it out, and [`clusters`] drains, seeds and awaits the machines
-//! in between. Each step is planned again, and is refused if it would do more than was shown.
+//! A [`survey`] plans every state, and is shown. Then [`steps`] carries it out, and [`clusters`] drains, seeds and awaits the machines in
+//! between. Each step is planned again, and is rejected if it would do more than was shown.
 
 mod clusters;
 mod known_cluster;
@@ -65,7 +65,7 @@ pub(super) struct CloudPlanArgs {
 pub(super) struct CloudApplyArgs {
     #[command(flatten)]
     cloud: CloudArgs,
-    /// Do not ask
+    /// Skip the confirmation prompt
     #[arg(short, long)]
     yes: bool,
     /// Destroy machines even if they have data, or cannot be drained

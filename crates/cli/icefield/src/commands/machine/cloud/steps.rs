@@ -2,7 +2,7 @@
 //!
 //! 1. The machines that go are drained, and leave their cluster.
 //! 2. Terraform does all that needs no further drain. Machines that serve and must be replaced are held as they are meanwhile.
-//! 3. The new machines are awaited, because the next drains may need their room.
+//! 3. The new machines are awaited, because the next drains may need their capacity.
 //! 4. The held machines are drained, replaced and awaited, a few at a time.
 //! 5. Terraform makes the harmless changes that were held with them.
 //!
@@ -177,7 +177,7 @@ impl<'a> Steps<'a> {
         self.clusters.retire(&members, self.arguments.timeout, self.arguments.force)
     }
 
-    /// Plans a state with the seeds of the `new` machines, and applies it. Adds the machines that were made to `made`.
+    /// Plans a state with the seeds of the `new` machines, and applies it. Adds the machines that were created to `made`.
     fn apply(
         &self,
         one: &PlannedState,
@@ -211,7 +211,7 @@ impl<'a> Steps<'a> {
         outcome
     }
 
-    /// Refuses a plan that does more than the one that was shown, destroys a machine that was not drained, or makes one without a seed.
+    /// Rejects a plan that does more than the one that was shown, destroys a machine that was not drained, or makes one without a seed.
     fn verify(&self, shown: &Plan, plan: &Plan, new: &[&MachineAddress]) -> Result<(), CommandError> {
         let shown: BTreeMap<&String, Action> =
             shown.changes.iter().map(|change| (&change.address, change.action)).collect();

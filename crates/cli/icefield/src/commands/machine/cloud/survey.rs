@@ -65,7 +65,7 @@ impl Survey {
         self.changes().next().is_some() || !self.deferred.is_empty()
     }
 
-    /// Iterates over all machines that exist or will be made.
+    /// Iterates over all machines that exist or will be created.
     pub(super) fn machines(&self) -> impl Iterator<Item = (&MachineAddress, &Change)> {
         self.states.iter().flat_map(|one| one.plan.machines())
     }
@@ -78,7 +78,7 @@ pub(super) fn machine_names(state: &State) -> impl Iterator<Item = (Name, Name)>
     })
 }
 
-/// Plans states side by side, and returns them in the same order.
+/// Plans states in parallel, and returns them in the same order.
 fn plan_all(
     project: &Project<'_>,
     wanted: Vec<(State, Option<Value>)>,
