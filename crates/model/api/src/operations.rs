@@ -47,8 +47,7 @@ const WATCH: &[(&str, &str)] = &[
     STALE,
 ];
 
-/// Makes a unit type of each entry, which stands for the operation in servers and clients, and lists all in
-/// [`OPERATIONS`].
+/// Generates a marker type for each entry, which identifies the operation in servers and clients, and lists all in [`OPERATIONS`].
 macro_rules! operations {
     ($(#[doc = $summary:literal] $name:ident($($request:ident)?) -> $response:ident = $operation:expr;)*) => {
         $(
@@ -105,7 +104,7 @@ operations! {
     /// Checks an external solver's layout and turns it into a proposal; changes nothing.
     ProposeLayout(RebalanceLayout) -> RebalanceProposal =
         post("rebalance-layout", "/v1/rebalance/layout", DeployerOfAll, Compute).body(Large).works_for(60).changes_nothing();
-    /// Starts to carry out a proposal, a few moves at a time.
+    /// Starts to apply a rebalance proposal, a few moves at a time.
     StartRebalance(RebalanceStart) -> RebalanceResponse =
         post("rebalance-start", "/v1/rebalance/start", DeployerOfAll, Write).body(Large);
     /// Stops the rebalancing.
@@ -115,7 +114,7 @@ operations! {
     GetHistory() -> History = get("history", "/v1/history", Viewer, Read).query(READ);
     /// Returns a past spec, if it is still stored.
     GetPastSpec() -> Spec = get("past-spec", "/v1/history/{version}", Viewer, Read).query(READ);
-    /// Lists the releases of a declaration, with their specs.
+    /// Lists the releases of a stack, with their specs.
     GetReleases() -> Releases = get("releases", "/v1/stacks/{stack}", Viewer, Read).query(READ);
     /// Lists the events, oldest first.
     ListEvents() -> Events = get("events", "/v1/events", Viewer, Read).query(&[
@@ -134,12 +133,12 @@ operations! {
     RunJob(JobRunRequest) -> JobRunResponse = post("job-run", "/v1/jobs/{job}/run", Deployer, Write);
     /// Cancels the current run of a job.
     CancelJob() -> JobRunResponse = post("job-cancel", "/v1/jobs/{job}/cancel", Deployer, Write);
-    /// Explains each replica's place.
+    /// Explains the placement of each replica.
     ExplainService() -> ServiceExplanation =
         get("explain", "/v1/services/{service}/explain", Viewer, Compute).query(READ);
     /// Lists the last rollouts, newest first.
     ListRollouts() -> RolloutHistory = get("rollouts", "/v1/services/{service}/rollouts", Viewer, Read).query(READ);
-    /// Pauses, resumes, confirms, undoes or retries a rollout, or restarts replicas.
+    /// Pauses, resumes, promotes, undoes or retries a rollout, or restarts replicas.
     ControlRollout(RolloutAction) -> RolloutResponse =
         post("rollout", "/v1/services/{service}/rollout", Deployer, Write);
     /// Sets the number of replicas without changing the file.
@@ -170,17 +169,17 @@ operations! {
     /// Lists the nodes that still have logs of a service's replicas which no longer run there.
     ListArchivedLogs() -> ArchivedLogs = get("archived-logs", "/v1/services/{service}/logs", Viewer, Read);
 
-    /// Opens a session with a running replica, which shows its secrets. The body's first line is JSON; see docs/debugging.md.
+    /// Opens a session with a running replica, which exposes its secrets. The body's first line is JSON; see docs/debugging.md.
     OpenSession(SessionRequest) -> Text =
         post("session", "/v1/services/{service}/replicas/{index}/session", Deployer, Session).changes_nothing().duplex();
 
-    /// Measures what replicas use at the moment, by asking their nodes.
+    /// Returns the current resource usage of replicas, queried from their nodes.
     GetUsage() -> Usage = get("usage", "/v1/usage", Viewer, Compute)
         .query(&[("service", "Only the replicas of this service.")]);
 
-    /// Lists the servers, and shows which of them answer.
+    /// Lists the servers and their reachability.
     ListServers() -> Servers = get("servers", "/v1/servers", Viewer, Read);
-    /// Adds a server, which gets a vote once it has caught up.
+    /// Adds a server, which becomes a voter once it has caught up.
     AddServer(JoinRequest) -> JoinResponse = post("join", "/v1/servers", Server, Write);
     /// Changes the URL of a server.
     MoveServer(ServerMove) -> Servers = post("move", "/v1/servers/{server}", Server, Write);
@@ -194,28 +193,28 @@ operations! {
     ControlNode(NodeAction) -> NodeStatus = post("node", "/v1/nodes/{node}", Admin, Write);
     /// Shows what draining a node would do, or what is left to do if it is draining; changes nothing.
     GetDrainReport() -> DrainReport = get("node-drain", "/v1/nodes/{node}/drain", ViewerOfAll, Compute);
-    /// Lists the NixOS systems that a node was told to run, newest first.
+    /// Lists the NixOS systems that were assigned to a node, newest first.
     GetNodeHistory() -> NodeHistory = get("node-history", "/v1/nodes/{node}/history", ViewerOfAll, Read).query(READ);
     /// Returns one of the last generations of a node, from its agent.
     GetNodeGeneration() -> PastGeneration =
         get("node-generation", "/v1/nodes/{node}/generations/{number}", ViewerOfAll, Read);
     /// Lists a base's last rollouts, newest first.
     ListBaseRollouts() -> BaseHistory = get("base-rollouts", "/v1/bases/{base}/rollouts", ViewerOfAll, Read).query(READ);
-    /// Pauses, resumes, confirms or undoes the rollout of a base.
+    /// Pauses, resumes, promotes or undoes the rollout of a base.
     ControlBaseRollout(RolloutAction) -> BaseRolloutResponse =
         post("base-rollout", "/v1/bases/{base}/rollout", DeployerOfAll, Write);
 
     /// Returns a node's generation; 404 if it has none. Units in `icefield-known-units` are left out; then 204 means no change.
     GetNodeConfig() -> Generation = get("node-config", "/v1/nodes/{node}/config", NodeOrAdmin, NodeConfig).query(WATCH).relayed();
-    /// Reports and registers a node.
+    /// Reports a node's state. The first heartbeat registers the node.
     SendHeartbeat(Heartbeat) -> HeartbeatReply = post("heartbeat", "/v1/nodes/{node}/heartbeat", Node, Report)
         .body(BodySize::Heartbeat)
         .changes_nothing()
         .relayed();
 
-    /// Lists the volumes on nodes' own disks, also orphaned ones.
+    /// Lists the local volumes, including orphaned ones.
     ListVolumes() -> Volumes = get("volumes", "/v1/volumes", Viewer, Read).query(READ);
-    /// Gives up the data of a replica or job, which gets empty volumes. The old ones stay on their node.
+    /// Releases the volumes of a replica or job, which gets empty ones. The old ones stay on their node.
     ReleaseVolumes(VolumeRelease) -> Volumes = post("volume-release", "/v1/volumes/release", DeployerOfAll, Write);
     /// Chooses the copies on one node as the data of a replica or job.
     UseVolumes(VolumeChoice) -> Volumes = post("volume-use", "/v1/volumes/use", DeployerOfAll, Write);
@@ -231,7 +230,7 @@ operations! {
         post("volume-move-check", "/v1/volumes/move/preview", DeployerOfAll, Compute).works_for(30).changes_nothing();
     /// Begins to move the volumes of a replica to another node. The replica stops until they are copied.
     MoveVolumes(VolumeMoveRequest) -> Volumes = post("volume-move", "/v1/volumes/move", DeployerOfAll, Write);
-    /// Cancels the move of a replica's volumes. The replica goes on where it was.
+    /// Cancels a volume move. The replica resumes on its original node.
     CancelVolumeMove(VolumeRelease) -> Volumes =
         post("volume-cancel", "/v1/volumes/move/cancel", DeployerOfAll, Write);
 
@@ -239,7 +238,7 @@ operations! {
     GetTrust() -> TrustResponse = get("trust", "/v1/trust", Anyone, Read).query(READ);
     /// Issues a machine's first certificate, for a join token.
     Enroll(EnrollRequest) -> EnrollResponse = post("enroll", "/v1/join", Anyone, Write);
-    /// Issues a machine's next certificate.
+    /// Renews a machine's certificate.
     RenewCertificate(RenewRequest) -> RenewResponse = post("renew", "/v1/renew", Machine, Write);
     /// Returns the certificate authorities, and the progress of a rotation.
     GetCa() -> CaStatus = get("ca", "/v1/ca", Viewer, Read);
@@ -251,7 +250,7 @@ operations! {
     CreateJoinToken(JoinTokenRequest) -> JoinTokens = post("join-token-create", "/v1/join-tokens", Admin, Write);
     /// Revokes a join token.
     RevokeJoinToken() -> JoinTokens = delete("join-token-revoke", "/v1/join-tokens/{id}", Admin, Write);
-    /// Lists the tokens of users and programs.
+    /// Lists the tokens of users and API clients.
     ListTokens() -> UserTokens = get("tokens", "/v1/tokens", Admin, Read);
     /// Registers a user's token.
     CreateToken(UserTokenRequest) -> UserTokens = post("token-create", "/v1/tokens", Admin, Write);
@@ -274,26 +273,26 @@ operations! {
     /// Removes a secret; refused while services use it.
     RemoveSecret() -> SecretList = delete("secret-remove", "/v1/secrets/{name}", Deployer, Write)
         .query(&[("namespace", "Its namespace, if it has one."), ("force", "`true` to remove a secret in use.")]);
-    /// Returns the login for one registry from a secret with such logins, so that the client can pull an image. It is audited.
+    /// Returns the credentials for one registry from a pull secret, so that the client can pull an image. It is audited.
     GetRegistryLogin(RegistryLoginRequest) -> RegistryLogin = post("registry-login", "/v1/registry-login", Deployer, Write);
     /// Returns the values of the secrets that the node's plan names.
     GetNodeSecrets() -> NodeSecrets = get("node-secrets", "/v1/nodes/{node}/secrets", Node, Read)
         .query(&[("only", "Comma-separated numbers of the secret versions that the node is missing. Defaults to all.")]);
     /// Lists the addresses of all nodes, for the firewall of a node.
     GetNodeAddresses() -> NodeAddresses = get("node-addresses", "/v1/nodes/{node}/addresses", Node, Read);
-    /// Issues the certificate for the mesh of a service on the node.
+    /// Issues the mesh certificate of a service on the node.
     IssueServiceCertificate(ServiceCertificateRequest) -> ServiceCertificate =
         post("service-certificate", "/v1/nodes/{node}/service-certificate", Node, Write).changes_nothing();
-    /// Makes events of calls that no rule of the mesh allows, unless there have been many.
+    /// Records denied mesh calls as events, subject to a rate limit.
     ReportDeniedCalls(DeniedCalls) -> Done = post("denied-calls", "/v1/nodes/{node}/denied-calls", Node, Write).changes_nothing();
     /// Lists the nodes that a node may fetch a closure from, nearest first.
     GetClosurePeers() -> ClosurePeers = get("node-peers", "/v1/nodes/{node}/peers", Node, NodeConfig)
         .query(&[("hash", "The hash at the start of the closure's store path: 32 characters.")]);
     /// Registers the public key with which the cluster key is sealed for a server.
     RegisterServerKey(ServerKeyRequest) -> Done = post("server-key", "/v1/servers/{server}/key", Server, Write);
-    /// Returns the key that opens the secrets of a backup, sealed for the client.
+    /// Returns the key that decrypts the secrets in a backup, sealed for the client.
     GetBackupKey(BackupKeyRequest) -> BackupKeyResponse = post("backup-key", "/v1/backup/key", Admin, Write);
-    /// Sends the next part of a package, a directory of files that a program comes with.
+    /// Uploads the next chunk of a package: a directory of files that a workload needs.
     SendPackage(FilePart) -> PackageProgress = post("package-send", "/v1/packages/{package}", Deployer, Write)
         .body(BodySize::Part)
         .changes_nothing()
@@ -306,17 +305,17 @@ operations! {
         post("closure-publish", "/v1/closures", Deployer, Write).body(BodySize::Large).works_for(60);
     /// Returns the contents of a closure in the cluster's cache, by the last part of its path.
     GetClosure() -> ClosureManifest = get("closure", "/v1/closures/{closure}", DeployerOfAll, Read);
-    /// Returns the description of a package, as a binary cache of Nix has it.
+    /// Returns the narinfo of a package, like a Nix binary cache.
     GetPackageInfo() -> Text = get("package-info", "/v1/packages/{package}", Machine, Read).query(&[
         ("fetch", "`true` to fetch the package from other servers first if it is missing."),
         STALE,
     ]);
-    /// Returns the files of a package, in the archive format of Nix.
+    /// Returns the files of a package as a NAR.
     GetPackage() -> Text = get("package", "/v1/packages/nar/{file}", Machine, Stream).query(&[
         ("hash", "Ignored; added by caches that proxy a package."),
         STALE,
     ]);
-    /// Confirms an agent's last report.
+    /// Sends a keepalive, which confirms an agent's last report.
     SendKeepalive(Alive) -> HeartbeatReply =
         post("alive", "/v1/nodes/{node}/alive", Node, Report).changes_nothing().relayed();
 
@@ -324,18 +323,18 @@ operations! {
     ListRepositories() -> Repositories = get("repositories", "/v1/repositories", Deployer, Read);
     /// Returns a repository of the user's namespaces; an empty one if it does not exist.
     GetRepository() -> Repository = get("repository", "/v1/repositories/{repository}", Deployer, Read);
-    /// Takes a step of a push. Only a server's git endpoint may, for a user.
+    /// Executes a step of a push. Restricted to a server's git endpoint, acting for a user.
     ChangeRepository(RepositoryChange) -> Repository =
         post("push", "/v1/repositories/{repository}", Deployer, Write).works_for(10);
     /// Returns the user that a key or a token belongs to.
     IdentifyGitUser(GitCredential) -> GitUser = post("git-user", "/v1/git/user", Server, Read).changes_nothing();
     /// Returns the secret of the git endpoints' host key, and creates it if there is none.
     GetHostKeySeed() -> HostKeySeed = post("git-host-key", "/v1/git/host-key", Server, Write).changes_nothing();
-    /// Lists the branches that the cluster follows.
+    /// Lists the GitOps sources.
     ListGitopsSources() -> GitopsSources = get("gitops", "/v1/gitops", Known, Read);
-    /// Begins, changes or ends the following of a branch.
+    /// Creates, updates or removes a GitOps source.
     SetGitopsSource(GitopsSourceRequest) -> GitopsSources = post("gitops-set", "/v1/gitops", Deployer, Write);
-    /// Begins or ends a round of a followed branch, or makes one due.
+    /// Triggers, starts or finishes a GitOps sync.
     StepSync(SyncStep) -> SyncResponse = post("gitops-sync", "/v1/gitops/sync", Server, Write).changes_nothing();
 
     /// Returns the metrics of this server as OpenMetrics. The leader adds those of the whole cluster.
@@ -359,14 +358,14 @@ operations! {
         ("since", "The lookback window, such as `6h`; one hour by default."),
         ("points", "The maximum number of points; 240 by default, at most 3000."),
     ]);
-    /// Returns the key performance indicators and the objectives of services.
+    /// Returns the SLIs and SLOs of services.
     GetSlos() -> SloReport = get("slos", "/v1/slos", Viewer, Compute).works_for(60).query(&[
         ("service", "Only this service."),
         ("since", "The lookback window, such as `7d`; 24 hours by default."),
     ]);
-    /// Returns the expected load of a service whose number of replicas the cluster chooses.
+    /// Returns the load forecast of an autoscaled service.
     GetForecast() -> Forecast = get("forecast", "/v1/services/{service}/forecast", Viewer, Compute).works_for(60);
-    /// Runs the history of a service through the rules for its number of replicas.
+    /// Replays a service's load history against each autoscaling rule.
     GetReplay() -> Replay = get("replay", "/v1/services/{service}/replay", Viewer, Compute).works_for(60).query(&[
         ("days", "The number of days of history to replay; 7 by default, at most 30."),
     ]);
@@ -375,11 +374,11 @@ operations! {
     /// Returns a part of a block of this server's history.
     GetBlock() -> BlockPage =
         get("block", "/v1/blocks/{key}", Server, Read).local().query(&[("from", "Pagination cursor: the last subject of the previous page.")]);
-    /// Returns the status of one service, with the programs of its revisions.
+    /// Returns the status of one service, with the unit of each revision.
     GetService() -> ServiceDetail = get("service", "/v1/services/{service}", Viewer, Read);
     /// Lists the replicas on a node.
     ListNodeReplicas() -> NodeReplicas = get("node-replicas", "/v1/nodes/{node}/replicas", Viewer, Read);
-    /// Follows the nodes and the services, as server-sent events with JSON.
+    /// Streams changes of nodes and services as server-sent events with JSON.
     WatchFleet() -> Text = get("live", "/v1/live", Viewer, Stream);
     /// Evaluates Starlark files; changes nothing.
     Evaluate(EvaluateRequest) -> EvaluateResponse =
@@ -396,15 +395,15 @@ operations! {
     GetSso() -> SsoConfig = get("sso", "/v1/sso", Admin, Read);
     /// Replaces the single sign-on configuration, and ends the sessions of role bindings that it no longer has.
     SetSso(SsoConfig) -> Done = post("sso-set", "/v1/sso", Admin, Write).works_for(30);
-    /// Passes on the messages of agents to the leader.
+    /// Forwards a batch of agent messages to the leader.
     Relay(RelayBatch) -> RelayResponse = post("relay", "/v1/relay", Server, Report).body(BodySize::Large).changes_nothing();
-    /// Waits for changes of the endpoints of some services, and returns them as differences.
+    /// Long-polls the endpoints of some services, and returns deltas.
     WatchEndpoints(EndpointWatch) -> EndpointUpdate = post("watch-endpoints", "/v1/endpoints/watch", Machine, NodeConfig)
         .body(BodySize::Heartbeat)
         .works_for(300)
         .changes_nothing()
         .relayed();
-    /// Reports that the node which this one watches no longer answers. The leader then has others try it.
+    /// Reports that the peer which this node probes is unreachable. The leader then has other nodes probe it.
     ReportUnreachable(Unreachable) -> Reach =
         post("unreachable", "/v1/nodes/{node}/unreachable", Node, Report).changes_nothing();
     /// Confirms an agent's last report with each line. An empty line repeats the last heartbeat; a number repeats the last response at that time.

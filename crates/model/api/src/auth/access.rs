@@ -1,19 +1,19 @@
 use std::fmt;
 
-/// The clients that may use an operation.
+/// The authorization rule of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Access {
     /// Everyone, even without a certificate or token.
     Anyone,
-    /// The node that the path names, by its certificate.
+    /// The node named in the path, authenticated by mTLS.
     Node,
     /// The node that the path names, and users with the role admin.
     NodeOrAdmin,
-    /// Any node or server, by its certificate. The operation is about the caller itself.
+    /// Any node or server, authenticated by mTLS. The operation acts on the caller itself.
     Machine,
-    /// A server, by its certificate.
+    /// A server, authenticated by mTLS.
     Server,
-    /// Every client that the cluster knows: nodes, servers, and users with any role.
+    /// Every authenticated client: nodes, servers, and users with any role.
     Known,
     /// Users with any role.
     Viewer,
@@ -28,7 +28,7 @@ pub enum Access {
 }
 
 impl Access {
-    /// Returns the word for it in the OpenAPI document.
+    /// Returns the identifier used in the OpenAPI document.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Anyone => "anyone",

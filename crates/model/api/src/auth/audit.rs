@@ -2,12 +2,12 @@ use icefield_spec::{Revision, Timestamp};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The facts of one request: who asked for what, and the outcome. This is an audit entry without its place in the chain.
+/// The content of an audit entry (caller, operation and outcome), without its position in the hash chain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AuditFacts {
     /// The time of the request, in milliseconds since 1970 (UTC).
     pub at: Timestamp,
-    /// The client: `user anna`, `node n1`, `server s1`, `local` in a cluster without certificates, or `nobody`.
+    /// The caller: `user anna`, `node n1`, `server s1`, `local` in a cluster without TLS, or `anonymous`.
     pub who: String,
     /// The address that the request came from.
     pub from: String,
@@ -18,17 +18,16 @@ pub struct AuditFacts {
     /// The revision of the spec that was applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<Revision>,
-    /// `done`, or the reason why it was not done.
+    /// `done`, or the reason for the failure.
     pub outcome: String,
 }
 
-/// One entry of the audit log. Its hash covers the entry before, so nobody can change, remove or insert an entry
-/// without recomputing all later ones.
+/// One entry of the audit log. Entries form a hash chain, so changing, removing or inserting one requires recomputing all later ones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AuditEntry {
-    /// The entry's number, which rises by one with every entry.
+    /// The sequence number.
     pub number: u64,
-    /// The facts of the request.
+    /// The details of the request.
     #[serde(flatten)]
     pub facts: AuditFacts,
     /// The hash of the entry before; none for the first entry.
@@ -46,7 +45,7 @@ pub struct AuditLog {
     pub entries: Vec<AuditEntry>,
 }
 
-/// The place where a chain of entries is broken.
+/// A break in the audit log's hash chain.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AuditBreak {
     /// An entry was changed after it was written.
@@ -70,8 +69,7 @@ impl AuditEntry {
         Self { number, facts, before, hash }
     }
 
-    /// Checks that the entries were not changed and follow each other. Entries before the first one may be missing,
-    /// because only the last ones are kept.
+    /// Verifies the hash chain. It may start at any entry, because only the latest entries are retained.
     ///
     /// # Errors
     /// The first place where the chain is broken.

@@ -5,18 +5,18 @@ use icefield_spec::{MachineFacts, Revision};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Asks for a machine's first certificate.
+/// A request for a joining machine's first certificate.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EnrollRequest {
     /// The join token.
     pub token: String,
-    /// The signing request, which proves that the machine has its key. The same request again gets the same answer.
+    /// The CSR, which proves possession of the key. A retry with the same CSR gets the same response.
     pub request: SigningRequest,
     /// The identity that the machine asks for. With a pool's token it may be absent: the machine gets the next free name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub identity: Option<Identity>,
-    /// The machine's report about itself. It becomes labels if the machine belongs to a pool.
+    /// The machine's self-reported facts. They become labels if the machine belongs to a pool.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub facts: Option<MachineFacts>,
 }
@@ -40,7 +40,7 @@ pub struct EnrollResponse {
     pub bundle: Bundle,
 }
 
-/// Reports which CAs a machine trusts, and asks for its next certificate if it needs one.
+/// Reports a machine's trust bundle, and optionally requests a certificate renewal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RenewRequest {

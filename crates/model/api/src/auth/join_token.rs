@@ -40,7 +40,7 @@ pub struct JoinTokenRequest {
     /// The pool that it is for, if several machines may join with it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool: Option<PoolLimit>,
-    /// The time for which it is valid.
+    /// The token's TTL.
     pub valid: Millis,
 }
 
@@ -77,7 +77,7 @@ pub struct JoinTokenStatus {
 }
 
 impl JoinTokenStatus {
-    /// Returns true if all machines have joined that the token allows.
+    /// Returns true if the token has no uses left.
     pub fn is_spent(&self) -> bool {
         self.used_by.is_some() || self.pool.as_ref().is_some_and(|pool| self.joined >= pool.limit)
     }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Line, GrantedRole, Role, SecretValue};
 
-/// The ways to log in besides a token.
+/// The available login methods besides a token.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct LoginOptions {
     /// The provider's authorization URL; absent without a provider. A client adds `redirect_uri`, `state`, an S256 `code_challenge`

@@ -3,7 +3,7 @@ use icefield_spec::{DeniedCall, ServiceName};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// Asks for the certificate of a service that runs on the asking node.
+/// A request for the mesh certificate of a service that runs on the calling node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ServiceCertificateRequest {

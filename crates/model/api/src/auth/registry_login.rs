@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::{SCHEMA, SecretValue};
 
-/// Asks for the login for a registry of images.
+/// A request for the credentials of an image registry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RegistryLoginRequest {
-    /// The secret with logins, in the format of Docker's `config.json`.
+    /// The pull secret, in the format of Docker's `config.json`.
     pub secret: Name,
     /// The secret's namespace, if it has one.
     #[serde(default)]
@@ -19,7 +19,7 @@ pub struct RegistryLoginRequest {
     pub registry: String,
 }
 
-/// The login for a registry of images.
+/// The credentials for an image registry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RegistryLogin {
     /// The version of the response's format.
@@ -28,7 +28,7 @@ pub struct RegistryLogin {
     pub auth: SecretValue,
 }
 
-/// A file of `docker login` or `podman login`.
+/// An auth file written by `docker login` or `podman login`.
 #[derive(Deserialize)]
 struct LoginFile {
     auths: BTreeMap<String, LoginEntry>,

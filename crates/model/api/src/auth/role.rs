@@ -17,7 +17,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// All roles, the one with the fewest rights first.
+    /// All roles, least privileged first.
     pub const ALL: [Self; 3] = [Self::Viewer, Self::Deployer, Self::Admin];
 
     const fn word(self) -> &'static str {

@@ -9,7 +9,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use zeroize::Zeroizing;
 
-/// The value of a secret. It is never printed, is sent in base64, and its memory is cleared when it is dropped.
+/// The value of a secret. It is never printed, is serialized as base64, and is zeroized on drop.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SecretValue(Arc<Zeroizing<Vec<u8>>>);
 
@@ -142,7 +142,7 @@ pub struct ServerKeyRequest {
     pub public: String,
 }
 
-/// Asks for the key that opens the secrets of a backup.
+/// A request for the key that decrypts the secrets in a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct BackupKeyRequest {
@@ -150,7 +150,7 @@ pub struct BackupKeyRequest {
     pub public: String,
 }
 
-/// The key that opens secrets, sealed.
+/// The backup key, encrypted for the requester.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupKeyResponse {
     /// The version of the response's format.

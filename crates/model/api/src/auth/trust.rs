@@ -44,11 +44,11 @@ pub struct TrustResponse {
     pub servers_as_of: LogIndex,
 }
 
-/// The phase of a change from one CA to another.
+/// The phase of a CA rotation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum RotationPhase {
-    /// All machines and users learn of the new CA. The old one still issues certificates.
+    /// The new CA is being distributed to all machines and users. The old one still issues certificates.
     Distributing,
     /// The new CA issues certificates, and all machines renew theirs.
     Renewing,
@@ -75,7 +75,7 @@ pub struct CaStatus {
     /// The phase of the rotation; absent if none is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<RotationPhase>,
-    /// The time until which the new CA is at least announced before it issues certificates, in milliseconds since 1970 (UTC).
+    /// The earliest time at which the new CA starts issuing certificates, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub until: Option<Timestamp>,
     /// The machines that the rotation waits for.
@@ -92,8 +92,8 @@ pub struct RotateRequest {
     /// True to continue without the machines that the rotation waits for, which locks them out.
     #[serde(default)]
     pub finish: bool,
-    /// The shortest time for which the new CA is announced before it issues certificates, so that logged-in
-    /// users learn of it: each does with the first command within that time.
+    /// The minimum time for distributing the new CA before it issues certificates. Logged-in users pick it up with their first command in
+    /// that window.
     #[serde(default = "no_time")]
     pub spread: Millis,
 }

@@ -15,11 +15,11 @@ pub struct TokenVerifier {
     pub id: TokenId,
     /// The hash of its secret.
     pub hash: TokenHash,
-    /// The certificate authority that the token names.
+    /// The CA that the token pins.
     pub authority: Fingerprint,
 }
 
-/// Registers the token of a user or a program.
+/// Registers the token of a user or an API client.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UserTokenRequest {
@@ -32,7 +32,7 @@ pub struct UserTokenRequest {
     /// The namespaces that the token may change; all if empty.
     #[serde(default)]
     pub namespaces: BTreeSet<Name>,
-    /// The time for which the token is valid; 90 days if absent.
+    /// The token's TTL; 90 days if absent.
     #[serde(default)]
     pub valid: Option<Validity>,
     /// The keys with which the user may push by SSH, as long as the user has a valid token.
@@ -48,7 +48,7 @@ pub struct SshKeys {
     pub keys: BTreeSet<SshKey>,
 }
 
-/// Gives a user a token with another secret.
+/// Rotates a user's token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct UserTokenRotation {
@@ -56,7 +56,7 @@ pub struct UserTokenRotation {
     pub token: TokenVerifier,
     /// The time for which the old token stays valid.
     pub overlap: Millis,
-    /// The time for which the new token is valid; 90 days if absent.
+    /// The new token's TTL; 90 days if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub valid: Option<Validity>,
 }
@@ -85,8 +85,7 @@ pub struct UserTokenStatus {
     pub created: Timestamp,
     /// The user who created it.
     pub by: String,
-    /// The ids of the valid secrets, each with the time when it expires, in milliseconds since 1970, if it does. There
-    /// are two while one replaces the other.
+    /// The IDs of the valid secrets, each with its expiry (if any) in Unix milliseconds. There are two during a rotation.
     pub secrets: Vec<(TokenId, Option<Timestamp>)>,
     /// The user's SSH keys.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
@@ -102,7 +101,7 @@ impl UserTokenStatus {
     pub const EXPIRY_WARNING: Millis = Millis::new(14 * 24 * 3_600_000);
 }
 
-/// The tokens of users and programs.
+/// The tokens of users and API clients.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UserTokens {
     /// The version of the response's format.

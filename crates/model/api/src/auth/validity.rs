@@ -5,7 +5,7 @@ use std::str::FromStr;
 use icefield_spec::{InvalidQuantity, Millis, Timestamp};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The validity of a token: a time, or `forever`, which must be given explicitly.
+/// The TTL of a token: a duration, or `forever`, which must be given explicitly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Validity {
     /// The token is valid for this time after its creation.
@@ -26,7 +26,7 @@ impl Validity {
     }
 }
 
-/// The validity of a token for which none is given: 90 days.
+/// The default TTL: 90 days.
 impl Default for Validity {
     fn default() -> Self {
         Self::For(Millis::new(90 * 24 * 3_600_000))

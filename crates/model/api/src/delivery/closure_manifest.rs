@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ClosureManifest {
-    /// The path that specs name.
+    /// The root store path, which specs reference.
     pub root: StorePath,
-    /// That path and all that it needs.
+    /// The root and its transitive dependencies.
     pub paths: BTreeMap<StorePath, ManifestPath>,
     /// The boot settings, if it is the system of a base.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -34,6 +34,6 @@ pub struct ManifestPath {
 pub struct ClosureProgress {
     /// The version of the response's format.
     pub schema: u32,
-    /// The paths that must be sent before the request is repeated. Without any, the closure is published.
+    /// The paths to upload before retrying the request. If empty, the closure is published.
     pub missing: Vec<StorePath>,
 }

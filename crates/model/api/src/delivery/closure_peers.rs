@@ -10,8 +10,8 @@ pub struct ClosurePeers {
     /// The closure's whole store path; absent if the asking node does not need the closure.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<StorePath>,
-    /// The nodes to fetch from, the preferred one first; at most a handful. If the list is empty, this node is to fetch
-    /// the closure from outside the fleet, for others too.
+    /// The peers to fetch from, best first; at most a handful. If empty, this node must fetch the closure from an upstream cache and seed
+    /// it for others.
     pub peers: Vec<ClosurePeer>,
     /// The closure's contents, if the servers have it and the node needs it. The node trusts these hashes like a signature.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{BranchName, CommitId, GitUrl, Line, SecretValue, StateVersion, GitLease};
 
-/// A branch elsewhere that the cluster keeps a stack equal to.
+/// A branch of an external git repository that the cluster keeps a stack in sync with.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GitopsSource {
@@ -14,12 +14,12 @@ pub struct GitopsSource {
     pub url: GitUrl,
     /// The branch.
     pub branch: BranchName,
-    /// The directory of the repository with the stack; empty for its top.
+    /// The stack's directory within the repository; empty for the root.
     #[serde(default)]
     pub directory: String,
-    /// The time between two fetches.
+    /// The polling interval.
     pub every: Millis,
-    /// True if drift is undone. Otherwise it is only reported.
+    /// True to revert drift automatically (self-heal). Otherwise drift is only reported.
     pub heal: bool,
     /// The public keys of SSH or OpenPGP, one of which must have signed each new commit. Without any, no signature is needed.
     #[serde(default)]
@@ -27,7 +27,7 @@ pub struct GitopsSource {
     /// The secret with `USER:PASSWORD` or a private SSH key for the repository. It is in the namespace of the stack's team.
     #[serde(default)]
     pub credentials: Option<Name>,
-    /// The branch that gets the cluster's own changes for review.
+    /// The branch to which changes made in the cluster are pushed for review.
     #[serde(default)]
     pub review: Option<BranchName>,
     /// The values for `var()`.
@@ -42,17 +42,17 @@ impl GitopsSource {
     pub const MIN_INTERVAL: Millis = Millis::new(5_000);
 }
 
-/// Begins, changes or ends the following of a branch.
+/// Creates, updates or removes the GitOps source of a stack.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GitopsSourceRequest {
     /// The stack; none for the fleet's.
     pub stack: Option<StackName>,
-    /// The branch to follow; none to stop. The stack then stays as it is.
+    /// The source to sync from; none to stop syncing and leave the stack as it is.
     pub source: Option<GitopsSource>,
 }
 
-/// A followed branch and the outcome of its last round.
+/// A GitOps source and the outcome of its last sync.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GitopsStatus {
     /// The stack; none for the fleet's.
@@ -61,19 +61,19 @@ pub struct GitopsStatus {
     pub source: GitopsSource,
     /// The user with whose rights it is applied; none in a cluster without users.
     pub user: Option<Name>,
-    /// The time of the next round, in milliseconds since 1970 (UTC).
+    /// The time of the next sync, in Unix milliseconds.
     pub due: Timestamp,
-    /// The lease of the server that is carrying out a round.
+    /// The lease of the server that is running a sync.
     pub turn: Option<GitLease>,
-    /// The outcome of the last round.
+    /// The outcome of the last sync.
     pub report: Option<SyncReport>,
 }
 
-/// The outcome of a round.
+/// The outcome of a GitOps sync.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SyncReport {
-    /// The end of the round, in milliseconds since 1970 (UTC).
+    /// The time when the sync finished, in Unix milliseconds.
     pub at: Timestamp,
     /// The outcome.
     pub outcome: SyncOutcome,
@@ -85,9 +85,9 @@ pub struct SyncReport {
     pub compared: Option<StateVersion>,
     /// The reasons of a failure, or the drift.
     pub details: Vec<Line>,
-    /// The number of rounds in a row that have failed with the same commit.
+    /// The number of consecutive failed syncs of the same commit.
     pub failures: u32,
-    /// The hash of the proposals of `auto()` that were last pushed for review.
+    /// The hash of the `auto()` recommendations that were last pushed for review.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recommended: Option<icefield_spec::Revision>,
 }
@@ -97,15 +97,15 @@ impl SyncReport {
     pub const MAX_DETAILS: usize = 30;
 }
 
-/// The relation between a stack and the branch that it follows.
+/// The sync status of a stack relative to its GitOps source.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum SyncOutcome {
-    /// The cluster is as the newest commit declares.
+    /// The cluster matches the latest commit.
     InSync,
-    /// The cluster was changed by other means, and this round has undone that.
+    /// The cluster had drifted, and this sync reverted the drift.
     Healed,
-    /// The cluster was changed by other means, and stays so.
+    /// The cluster has drifted, and was left as it is.
     Drifted,
     /// The repository cannot be fetched.
     Unreachable,
@@ -114,7 +114,7 @@ pub enum SyncOutcome {
 }
 
 impl SyncOutcome {
-    /// Returns the words for it.
+    /// Returns a human-readable label.
     pub const fn words(self) -> &'static str {
         match self {
             Self::InSync => "in sync",
@@ -126,38 +126,38 @@ impl SyncOutcome {
     }
 }
 
-/// All followed branches.
+/// All GitOps sources.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GitopsSources {
     /// The version of the response's format.
     pub schema: u32,
     /// The time by the leader's clock, in milliseconds since 1970 (UTC).
     pub now: Timestamp,
-    /// The branches.
+    /// The sources.
     pub sources: Vec<GitopsStatus>,
 }
 
-/// A step that a server's git endpoint takes for a followed branch.
+/// A step of a GitOps sync, requested by a server's git endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "step", rename_all = "kebab-case", deny_unknown_fields)]
 pub enum SyncStep {
-    /// Makes the next round due, because a webhook was called.
+    /// Triggers a sync, because a webhook was called.
     Wake {
         /// The hash of the secret in the webhook's URL.
         hook: Revision,
     },
-    /// Begins a round that is due, or renews the lease on it.
+    /// Starts a sync that is due, or renews its lease.
     Claim {
         /// The stack.
         stack: Option<StackName>,
-        /// The id of the turn.
+        /// The lease ID.
         turn: u64,
     },
-    /// Ends a round.
+    /// Finishes a sync.
     Report {
         /// The stack.
         stack: Option<StackName>,
-        /// The id of the turn.
+        /// The lease ID.
         turn: u64,
         /// The outcome.
         report: SyncReport,
@@ -167,7 +167,7 @@ pub enum SyncStep {
 /// The response to a [`SyncStep`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SyncResponse {
-    /// The branch, after a claim.
+    /// The source and its status, after a claim.
     pub status: Option<GitopsStatus>,
     /// The value of the secret in [`GitopsSource::credentials`], after a claim.
     pub credentials: Option<SecretValue>,

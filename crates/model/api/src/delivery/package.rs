@@ -1,7 +1,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The body of a request that is no JSON value, but a part of a file.
+/// Marks a request body that is a raw chunk of a file instead of JSON.
 #[derive(Debug, Clone, Copy, Serialize)]
 pub struct FilePart;
 
@@ -10,13 +10,13 @@ impl FilePart {
     pub const MAX_BYTES: usize = 4 << 20;
 }
 
-/// The progress of sending a package to the cluster.
+/// The progress of a package upload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PackageProgress {
     /// The version of the response's format.
     pub schema: u32,
     /// The number of bytes that have arrived. The next part begins there.
     pub received: u64,
-    /// True if a majority of the servers has the whole package.
+    /// True if a quorum of servers has the whole package.
     pub stored: bool,
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{BranchName, CommitId, Role, SecretValue, SshKey, StateVersion};
 
-/// A git repository that the cluster keeps.
+/// A git repository hosted by the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Repository {
     /// The user whose push has created it: `user anna`.
@@ -18,10 +18,10 @@ pub struct Repository {
     /// The commits whose parents are missing, because they were pushed from shallow clones.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub shallow: BTreeSet<CommitId>,
-    /// The pushes in their order. The first one may change the repository.
+    /// The queued pushes. The first one holds the write lock.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub queue: Vec<GitLease>,
-    /// The change of a branch that has begun, and has no verdict yet.
+    /// The branch update whose deployment is still in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trial: Option<BranchTrial>,
 }
@@ -29,11 +29,11 @@ pub struct Repository {
 /// A commit that is deployed before its branch moves. It lets the leader undo a push that was interrupted in between.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BranchTrial {
-    /// The id of the push's turn.
+    /// The ID of the push's lease.
     pub turn: u64,
     /// The branch.
     pub branch: BranchName,
-    /// The branch as it is called in the name of its declaration; none for `main`.
+    /// The environment part of the branch's stack name; none for `main`.
     pub environment: Option<Name>,
     /// The commit; none if the branch is deleted.
     pub to: Option<CommitId>,
@@ -52,12 +52,12 @@ pub struct StoredPack {
     pub by: String,
 }
 
-/// A lease on a place in a queue. It ends unless it is renewed, so a server that dies holds up nobody for long.
+/// The lease of a queued push or a running sync. It expires unless renewed, so a crashed server blocks others only briefly.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GitLease {
     /// A random number that its holder has chosen.
     pub id: u64,
-    /// The end of the lease, in milliseconds since 1970 (UTC).
+    /// The expiry, in Unix milliseconds.
     pub until: Timestamp,
 }
 
@@ -66,11 +66,11 @@ impl GitLease {
     pub const LEASE: Millis = Millis::new(20_000);
 }
 
-/// A change of a repository. Repeating it does no harm.
+/// An idempotent change to a repository.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RepositoryChange {
-    /// The id of the push's turn.
+    /// The ID of the push's lease.
     pub turn: u64,
     /// The change.
     pub step: RepositoryStep,
@@ -80,9 +80,9 @@ pub struct RepositoryChange {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "step", rename_all = "kebab-case", deny_unknown_fields)]
 pub enum RepositoryStep {
-    /// Takes the last place in the queue, and creates the repository if it does not exist.
+    /// Enqueues the push, and creates the repository if it does not exist.
     Enter,
-    /// Renews the lease on the place.
+    /// Renews the push's lease.
     Renew,
     /// Leaves the queue. A repository without branches is removed with the last push.
     Leave,
@@ -101,12 +101,12 @@ pub enum RepositoryStep {
     Try {
         /// The branch.
         branch: BranchName,
-        /// The branch as it is called in the name of its declaration; none for `main`.
+        /// The environment part of the branch's stack name; none for `main`.
         environment: Option<Name>,
         /// The commit; none to delete the branch.
         to: Option<CommitId>,
     },
-    /// Ends the trial of a push that has lost its turn. If its commit is in force, the branch moves there.
+    /// Resolves the trial of a push that lost its lease. If its commit is applied, the branch moves there.
     Settle,
     /// Creates, moves or deletes a branch.
     Move {
@@ -126,7 +126,7 @@ pub struct Repositories {
     pub repositories: BTreeMap<RepositoryName, Repository>,
 }
 
-/// The proof of identity that someone has given to a server's git endpoint.
+/// A credential presented to a server's git endpoint.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum GitCredential {
@@ -148,7 +148,7 @@ pub struct GitUser {
 }
 
 impl GitUser {
-    /// The beginning of the bearer token with which a server acts for a user. The user's name follows.
+    /// The prefix of the bearer token with which a server impersonates a user. The user's name follows.
     pub const IMPERSONATION_PREFIX: &str = "acting-for.";
 }
 

@@ -10,7 +10,7 @@ use url::Url;
 /// The URL at which an agent listens for servers and other nodes: `https://10.0.0.11:34567`, with no path. Without TLS
 /// it must be a loopback address.
 ///
-/// Servers append their own paths to it. So a node cannot influence what is requested, or with which words.
+/// Servers append their own paths, so a node cannot control the path or query of their requests (SSRF).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AgentUrl {
     secure: bool,

@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 use crate::protocol::bounded;
 use crate::{Heartbeat, Line, RolloutEntry, RolloutState, RolloutStatus, Stale};
 
-/// A node's progress with a NixOS system.
+/// The activation state of a NixOS system on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum SystemState {
-    /// The node was never told to run a system.
+    /// No system was ever assigned to the node.
     #[default]
     Idle,
     /// The node fetches the system into its store, and verifies it.
@@ -28,16 +28,16 @@ pub enum SystemState {
     Confirming,
     /// The node runs the system and is healthy.
     Active,
-    /// The system failed, and the node goes back to the one before.
+    /// The system failed, and the node is rolling back to the previous one.
     RollingBack,
-    /// The system failed, and the node runs the one before again.
+    /// The system failed, and the node has rolled back to the previous one.
     RolledBack,
-    /// The node could not switch to the system, or cannot go back from it.
+    /// The node could not switch to the system, or cannot roll back from it.
     Failed,
 }
 
 impl SystemState {
-    /// Returns true if the state stays the same until the node is told to run another system.
+    /// Returns true if the state is terminal until another system is assigned.
     pub const fn is_final(self) -> bool {
         matches!(self, Self::Active | Self::RolledBack | Self::Failed)
     }
@@ -63,9 +63,9 @@ impl fmt::Display for SystemState {
 /// An agent's report about its node's NixOS system.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct SystemReport {
-    /// The progress with the system that the node was last told to run.
+    /// The activation state of the desired system.
     pub state: SystemState,
-    /// The system that the node was last told to run.
+    /// The desired system: the one last assigned to the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system: Option<StorePath>,
     /// The time when the node was told to run it; see [`icefield_plan::PlannedSystem::asked`].
@@ -78,7 +78,7 @@ pub struct SystemReport {
     /// The reason for the state, if there is one to report.
     #[serde(default, skip_serializing_if = "str::is_empty")]
     pub message: Line,
-    /// The deviations of the node from its generation.
+    /// The node's drift from its generation.
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
@@ -105,7 +105,7 @@ pub struct SystemEntry {
     pub message: String,
 }
 
-/// The systems that a node was told to run, newest first.
+/// The systems that were assigned to a node, newest first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeHistory {
     /// The version of the response's format.
@@ -124,13 +124,13 @@ pub struct NodeHistory {
 pub struct BaseStatus {
     /// The base's name.
     pub name: Name,
-    /// The system that the base's nodes are to run.
+    /// The desired system of the base's nodes.
     pub system: StorePath,
     /// The number of the base's nodes that have joined and whose agents can activate systems.
     pub desired: u32,
     /// The number of those nodes that run the system and have stayed healthy with it.
     pub updated: u32,
-    /// The number of further nodes whose agents activate no systems. They are skipped.
+    /// The number of other nodes, whose agents cannot activate systems. They are skipped.
     pub unsupported: u32,
     /// The number of nodes that still have to switch, without lost ones. Until the first has joined, these are all declared ones.
     pub pending: u32,

@@ -18,23 +18,23 @@ pub struct ClockReport {
     /// The source that the clock follows: the address of a server, or `GPS`, `NMEA`, `PPS` or `PTP`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub source: Option<Line>,
-    /// The limits of the clock's error; absent if there are none.
+    /// The clock's error bound, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bound: Option<ClockBound>,
     /// True if a leap second is announced for the end of the day.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leap: bool,
-    /// The problem of the receiver that the agent reads.
+    /// The error from the GPS receiver that the agent reads, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub receiver: Option<Line>,
 }
 
-/// The limits of a clock's error.
+/// The error bound of a clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClockBound {
     /// The estimated nanoseconds by which the clock is ahead of the true time.
     pub offset_ns: i64,
-    /// The most by which the clock differs from the true time, the offset included.
+    /// The maximum deviation from true time, including the offset.
     pub error: Nanos,
     /// The clock's grade, which its error stays within until the next report; absent beyond 100 s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -62,7 +62,7 @@ pub enum ClockState {
 /// A reading of a server's clock, by which an agent checks the rate of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ServerTime {
-    /// A number that names the clock. Only readings of one clock can be compared.
+    /// The clock's ID. Only readings of the same clock are comparable.
     pub clock: u32,
     /// The time, in milliseconds since 1970. It never jumps.
     pub now: Timestamp,
@@ -74,7 +74,7 @@ impl ClockReport {
         self.bound?.grade
     }
 
-    /// Returns the most by which a time stamp of this clock is wrong; `None` if that is unknown for a time so long ago.
+    /// Returns the error bound of a timestamp from this clock; `None` if the timestamp predates the known bound.
     pub fn error_at(&self, time: Timestamp) -> Option<Nanos> {
         self.bound.filter(|bound| bound.since <= time)?.grade
     }

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::NodeState;
 
-/// A preview of the drain of a node, or the rest of one that is under way.
+/// A preview of a node's drain, or the remaining work of one in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DrainReport {
     /// The version of the response's format.
@@ -14,7 +14,7 @@ pub struct DrainReport {
     pub node: Name,
     /// Its state: `draining` while it is being drained.
     pub state: NodeState,
-    /// True once its agent has stopped everything that the node is not to run any more.
+    /// True once the agent has stopped all evicted replicas.
     pub stopped: bool,
     /// The replicas on it, by name.
     pub replicas: Vec<DrainedReplica>,
@@ -28,7 +28,7 @@ impl DrainReport {
         self.replicas.is_empty() && self.stopped
     }
 
-    /// Returns the replicas whose data is on the node. They are down until the node takes replicas again.
+    /// Returns the replicas whose data is on the node. They are down until the node is uncordoned.
     pub fn down(&self) -> impl Iterator<Item = &ReplicaId> {
         let down = |row: &&DrainedReplica| row.outcome == DrainOutcome::Stops { because: PinReason::Volumes };
         self.replicas.iter().filter(down).map(|row| &row.replica)
@@ -40,16 +40,16 @@ impl DrainReport {
 pub struct DrainedReplica {
     /// The replica.
     pub replica: ReplicaId,
-    /// Its fate.
+    /// The effect of the drain on it.
     #[serde(flatten)]
     pub outcome: DrainOutcome,
 }
 
-/// The fate of a replica whose node is drained.
+/// The effect of a drain on a replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "outcome", rename_all = "kebab-case")]
 pub enum DrainOutcome {
-    /// It goes to another node.
+    /// It is rescheduled to another node.
     Moves {
         /// The node.
         to: Name,
@@ -59,21 +59,21 @@ pub enum DrainOutcome {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         waits_for: Option<DrainWait>,
     },
-    /// It is stopped once all others have left, and started again when the node takes replicas.
+    /// It is stopped after all others are evicted, and restarted when the node is uncordoned.
     Stops {
-        /// The bond that ties it to the node.
+        /// The reason why it is pinned to the node.
         because: PinReason,
     },
-    /// It stays, because no other node can take it. So the drain does not end.
+    /// It fits on no other node, so it blocks the drain.
     Stays {
         /// The rules that keep it off the other nodes; empty if there are no other nodes.
         obstacles: Vec<Exclusion>,
     },
-    /// It is an attempt of a job, and runs to its end.
+    /// It is a job attempt, and runs to completion.
     Ends,
 }
 
-/// A bond that ties a replica to its node.
+/// The reason why a replica is pinned to its node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum PinReason {
@@ -83,7 +83,7 @@ pub enum PinReason {
     Volumes,
 }
 
-/// A condition that a replica waits for before it leaves a node.
+/// A condition that delays a replica's eviction.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum DrainWait {

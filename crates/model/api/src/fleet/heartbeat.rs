@@ -14,9 +14,8 @@ use crate::{
 
 /// An agent's regular report. The first one registers the node.
 ///
-/// Much of it is shown to other nodes and to users, so a node that lies must not get more across than this type allows:
-/// each text has a type that parses it, and each list has a limit. Longer lists are refused, except that
-/// [`Heartbeat::MAX_DRIFT`] entries of drift are kept.
+/// Much of it is shown to other nodes and to users, so this type bounds what a compromised node can inject: every string is parsed into a
+/// newtype, and every list has a limit. Longer lists are rejected, except that drift is truncated to [`Heartbeat::MAX_DRIFT`] entries.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Heartbeat {
     /// The time when the agent was started, in milliseconds since 1970. It distinguishes the agent's reports from those
@@ -34,7 +33,7 @@ pub struct Heartbeat {
     pub cache: Option<AgentUrl>,
     /// The machine's resources. Values that the spec declares for the node take precedence, except for the ports.
     pub capacity: Capacity,
-    /// The kinds of programs that the agent can run, and the users that they may run as.
+    /// The workload drivers that the agent supports, and the users that workloads may run as.
     #[serde(deserialize_with = "bounded::list::<_, _, { Heartbeat::MAX_DRIVERS }>")]
     pub drivers: Vec<Driver>,
     /// The number of the generation that the agent has begun to apply; 0 for none.
@@ -48,7 +47,7 @@ pub struct Heartbeat {
     /// A message about the node itself.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<Line>,
-    /// The recent deviations of the replicas' units from the generation, which the agent has corrected.
+    /// Recent drift of the replicas' units from the generation, which the agent has corrected.
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
@@ -61,7 +60,7 @@ pub struct Heartbeat {
     /// The disk of the agent's directory, if it is nearly full.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<FullDisk>,
-    /// The dynamic ports of replicas that programs outside the cluster use. The replicas get other ports.
+    /// Dynamic ports assigned to replicas but held by processes outside the cluster. The replicas get new ports.
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
@@ -83,7 +82,7 @@ pub struct Heartbeat {
         deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_ARCHIVED_LOGS }>"
     )]
     pub archived_logs: Vec<ReplicaId>,
-    /// The id that the machine's kernel chose when it booted. It tells whether two agents run on the same machine.
+    /// The kernel's boot ID. It shows whether two agents run on the same machine.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub boot: Option<Line>,
     /// The device and the inode of the agent's directory. Agents on one machine take over each other's replicas only if they share it.
@@ -99,7 +98,7 @@ pub struct Heartbeat {
         deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_COPIES }>"
     )]
     pub copies: Vec<VolumeCopy>,
-    /// The log sinks that do not get all output of the node.
+    /// The log sinks that are failing on this node.
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
@@ -109,10 +108,10 @@ pub struct Heartbeat {
     /// The time by the machine's clock, with its error; absent if the machine has neither chrony nor a receiver.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock: Option<crate::ClockReport>,
-    /// The parts per million by which the machine's clock gains on its server's, if that endangers leases.
+    /// The clock's drift relative to its server's, in parts per million, if it endangers leases.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub runaway_ppm: Option<i32>,
-    /// True in the last heartbeat of an agent whose replicas have ended or are about to, because its machine shuts down.
+    /// True in the last heartbeat before the machine shuts down; its replicas have stopped or are about to.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub leaving: bool,
     /// True in the last heartbeat of an agent whose replicas run on until another agent takes them over, as in an upgrade.
@@ -135,7 +134,7 @@ impl Heartbeat {
     pub const MAX_ARCHIVED_LOGS: usize = 256;
     /// The most copies of volumes that are kept.
     pub const MAX_COPIES: usize = 256;
-    /// The most log sinks with troubles that are kept.
+    /// The maximum number of failing log sinks that are kept.
     pub const MAX_LOG_SINKS: usize = 64;
 
     /// Creates the first report of an agent that was `started` at this time and runs nothing.
@@ -171,12 +170,12 @@ impl Heartbeat {
     }
 }
 
-/// A short heartbeat, which an agent sends while its last [`Heartbeat`] is still true.
+/// A keepalive: the short heartbeat that an agent sends while nothing has changed since its last [`Heartbeat`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Alive {
     /// The time when the agent was started; see [`Heartbeat::started`].
     pub started: Timestamp,
-    /// The number of the report that is still true; see [`Heartbeat::number`].
+    /// The number of the report that is still current; see [`Heartbeat::number`].
     pub number: u64,
     /// True if the agent knows that the endpoints which its replicas use have not changed. Only then may the heartbeat be answered
     /// without the leader.
@@ -218,7 +217,7 @@ pub struct ReplicaReport {
     pub pid: Option<u32>,
     /// The time that it has been in this state.
     pub since: Millis,
-    /// The number of times that its process was restarted after it had ended by itself.
+    /// The number of restarts after its process exited unexpectedly.
     pub restarts: u32,
     /// True if it is in a crash loop. [`Self::state`] is then that of its present process.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -226,13 +225,13 @@ pub struct ReplicaReport {
     /// The key of a volume that takes more space than its declared size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub oversized_volume: Option<Name>,
-    /// A message: how its last process ended, or what its health check answered.
+    /// The exit reason of its last process, or the output of its health check.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<Line>,
-    /// The number of its processes that the kernel has killed for want of memory, while the replica went on.
+    /// The number of OOM kills among its processes that the replica survived.
     #[serde(default, skip_serializing_if = "is_default")]
     pub oom_kills: u32,
-    /// The exit of a process that is never restarted, once it has ended.
+    /// The exit status of a process that is never restarted, once it has exited.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit: Option<Exit>,
 }
@@ -248,7 +247,7 @@ fn is_zero(number: &u64) -> bool {
 /// The exit of a process that is never restarted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Exit {
-    /// Its exit code, if it ended by itself.
+    /// Its exit code, unless it was killed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<i32>,
     /// The time that it ran.
@@ -260,12 +259,12 @@ pub struct Exit {
 pub struct HeartbeatReply {
     /// The number of the node's newest generation; 0 for none.
     pub generation: GenerationNumber,
-    /// The time from one heartbeat to the next.
+    /// The heartbeat interval.
     pub every: Millis,
     /// The node's lease: it may be declared lost if no heartbeat comes for this time.
     pub lease: Millis,
-    /// The time for which the node may run its singletons, counted from when the answered heartbeat was sent. If it is
-    /// absent, earlier promises are not extended.
+    /// The fencing lease: the time for which the node may run its singletons, counted from when the heartbeat was sent. If absent, the
+    /// previous lease is not extended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fence: Option<Millis>,
     /// True if the server does not know the report that an [`Alive`] names. The agent must then send a [`Heartbeat`].
@@ -279,10 +278,10 @@ pub struct HeartbeatReply {
     /// The revision of the list of servers in [`crate::TrustResponse`]; absent in a cluster without certificates.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub servers: Option<Revision>,
-    /// The node that the agent is to watch.
+    /// The peer that the agent must probe.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub watch: Option<crate::WatchedNode>,
-    /// The time by the clock of the server that answers.
+    /// The responding server's clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub time: Option<crate::ServerTime>,
     /// The URL of the leader, if the agent should move there because its fleet is small.

@@ -1,4 +1,4 @@
-//! The lines of a stream of heartbeats.
+//! The line encoding of heartbeat streams.
 
 use icefield_spec::Timestamp;
 use serde::Serialize;
@@ -27,7 +27,7 @@ impl HeartbeatLines {
     /// Reads the line of a heartbeat.
     ///
     /// # Errors
-    /// It is none.
+    /// The line is malformed.
     pub fn read_heartbeat(&mut self, line: &[u8]) -> serde_json::Result<Alive> {
         match self.heartbeat {
             Some(last) if line == b"\n" => Ok(last),
@@ -49,7 +49,7 @@ impl HeartbeatLines {
     /// Reads the line of a response.
     ///
     /// # Errors
-    /// It is none.
+    /// The line is malformed.
     pub fn read_reply(&mut self, line: &[u8]) -> serde_json::Result<HeartbeatReply> {
         if line.first().is_some_and(u8::is_ascii_digit)
             && let Some(last) = self.repeat_at(serde_json::from_slice(line)?)

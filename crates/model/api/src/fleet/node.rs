@@ -9,15 +9,15 @@ use serde::{Deserialize, Serialize};
 pub enum NodeState {
     /// The node is declared or enrolled, and its agent has not been seen yet.
     Joining,
-    /// The node takes new replicas.
+    /// The node is schedulable.
     Ready,
-    /// The node's agent has been silent for a while. The node keeps its replicas and takes no new ones until the agent reports again.
+    /// The agent has missed heartbeats. The node keeps its replicas, but is unschedulable until the agent reports again.
     Suspect,
     /// The node keeps its replicas and takes no new ones.
     Cordoned,
     /// The node's replicas are moving away, or have done so.
     Draining,
-    /// The node's agent has been silent for longer than its lease.
+    /// The node's lease has expired without a heartbeat.
     Lost,
     /// The node's agent reports, but the spec does not declare the node, so it gets no replicas.
     Undeclared,
@@ -41,17 +41,17 @@ impl fmt::Display for NodeState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum NodeAction {
-    /// Take no new replicas.
+    /// Mark the node unschedulable.
     Cordon,
-    /// Move all replicas away, and take no new ones.
+    /// Cordon the node and evict all replicas.
     Drain,
-    /// Take replicas again.
+    /// Mark the node schedulable again.
     Uncordon,
     /// Go back to the last NixOS system that was healthy on the node, and keep it until the node's base gets another one.
     Rollback,
-    /// Forget the node. This is refused unless the node is lost, or drained and empty.
+    /// Remove the node. Rejected unless it is lost, or drained and empty.
     Remove,
-    /// Forget the node, whatever its state. Its replicas move to other nodes at once.
+    /// Remove the node regardless of its state. Its replicas are rescheduled immediately.
     ForceRemove,
 }
 

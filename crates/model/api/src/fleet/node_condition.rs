@@ -19,20 +19,20 @@ pub struct NodeCondition {
     pub kind: NodeConditionKind,
 }
 
-/// The kind of a problem.
+/// The kind of a node condition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub enum NodeConditionKind {
-    /// The server does not answer. For nodes, [`crate::NodeState`] shows this.
+    /// The server is unreachable. For nodes, [`crate::NodeState`] shows this.
     Unreachable,
-    /// The disk is nearly full. A server then takes no changes, and a node gets no new replicas.
+    /// The disk is nearly full. A server becomes read-only, and a node unschedulable.
     FullDisk(FullDisk),
-    /// The certificate expires soon. The machine should have renewed it by itself, and has not.
+    /// The certificate expires soon, because automatic renewal has not happened.
     CertificateExpiring {
         /// The time when the certificate expires, in milliseconds since 1970 (UTC).
         ends: Timestamp,
     },
-    /// The node's clock runs at another rate than its server's. At 20,000 parts per million, leases are no longer safe.
+    /// The node's clock drifts relative to its server's. At 20,000 parts per million, leases are no longer safe.
     RunawayClock {
         /// The parts per million by which it gains; negative if it loses.
         ppm: i32,

@@ -11,8 +11,8 @@ pub struct PastGeneration {
     pub schema: u32,
     /// The generation.
     pub generation: Generation,
-    /// The store paths that its NixOS system consists of, each with its size in bytes; absent if the plan names no
-    /// system, or the system is no longer in the node's store.
+    /// The closure of its NixOS system, with each path's size in bytes; absent if the node config has no system, or the system is no longer
+    /// in the node's store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub closure: Option<BTreeMap<String, u64>>,
 }

@@ -1,4 +1,4 @@
-//! The checks by which nodes tell a dead machine from a stalled agent.
+//! Peer probes, which distinguish a dead machine from a stalled agent.
 
 use icefield_spec::{Millis, Name};
 use schemars::JsonSchema;
@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::AgentUrl;
 
-/// The node that an agent is to watch by TCP handshakes.
+/// The peer that an agent probes with TCP handshakes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct WatchedNode {
     /// Its name.
@@ -15,12 +15,12 @@ pub struct WatchedNode {
     pub api: AgentUrl,
 }
 
-/// An agent's report that the node which it watches no longer answers handshakes.
+/// An agent's report that the peer it probes is unreachable.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Unreachable {
     /// The watched node.
     pub node: Name,
-    /// The time for which the agent has waited. It follows from the round trips before.
+    /// The probe's timeout, derived from earlier round-trip times.
     pub waited: Millis,
 }
 
@@ -28,10 +28,10 @@ pub struct Unreachable {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Reach {
-    /// The machine's kernel has accepted or refused the connection.
+    /// The machine's kernel accepted or reset the connection.
     Reachable,
-    /// There was no response in time, or there is no way to the machine.
+    /// The handshake timed out, or there is no route to the host.
     Unreachable,
-    /// No handshake could be tried, for example because the machine's name is not known.
+    /// No handshake was attempted, for example because the host name does not resolve.
     Unknown,
 }

@@ -1,4 +1,4 @@
-//! The batches in which servers pass on the messages of their agents to the leader.
+//! The batches in which servers forward their agents' messages to the leader.
 
 use icefield_spec::{Millis, Name};
 use schemars::JsonSchema;
@@ -6,24 +6,24 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Alive, ErrorBody, Heartbeat, HeartbeatReply, NodeSample, SampleResponse};
 
-/// Messages of agents, whose senders a server has checked.
+/// A batch of agent messages whose senders a server has authenticated.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RelayBatch {
-    /// The server's statement about the nodes whose heartbeats it answers itself.
+    /// The liveness of the nodes whose heartbeats are delegated to this server.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub liveness: Option<LivenessReport>,
     /// The messages, each with its node.
     pub messages: Vec<(Name, NodeMessage)>,
 }
 
-/// A server's statement that the nodes which it vouches for are alive, and have reported no change.
+/// A server's report that the nodes delegated to it are alive and unchanged.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LivenessReport {
-    /// A random number for an unbroken series of batches. After a lost one, the server begins another, and vouches for no node.
+    /// A random ID for an unbroken sequence of batches. After a lost batch, the server starts a new session with no delegated nodes.
     pub session: u64,
-    /// The longest time since the server has heard of any of these nodes.
+    /// The age of the oldest last heartbeat among these nodes.
     pub reported_within: Millis,
-    /// The nodes that it no longer vouches for, each with the time since it has heard of it.
+    /// The nodes whose delegation ends because they are overdue, each with the age of its last heartbeat.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub overdue: Vec<(Name, Millis)>,
 }
@@ -34,9 +34,9 @@ pub struct LivenessReport {
 pub enum NodeMessage {
     /// A full report.
     Report(Box<Heartbeat>),
-    /// The confirmation of the last report.
+    /// A keepalive for the last report.
     Alive(Alive),
-    /// Measurements.
+    /// A metrics sample.
     Sample(Box<NodeSample>),
 }
 
@@ -55,9 +55,9 @@ pub struct RelayResponse {
 pub enum NodeResponse {
     /// The response to a heartbeat.
     Accepted(Box<HeartbeatReply>),
-    /// The same, for a node that the server vouches for from now on. It may give this response again.
+    /// The response to a heartbeat of a node that is now delegated to the server, which may reuse it for later keepalives.
     Delegated(Box<HeartbeatReply>),
-    /// The response to measurements.
+    /// The response to a metrics sample.
     Sampled(SampleResponse),
     /// A refusal.
     Rejected(ErrorBody),

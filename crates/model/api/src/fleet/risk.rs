@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 pub struct Risk {
     /// The level.
     pub level: RiskLevel,
-    /// The sign that counted most when it reached that level.
+    /// The dominant signal when it reached that level.
     pub signal: FailureSignal,
 }
 
@@ -21,7 +21,7 @@ pub struct Risk {
 pub enum RiskLevel {
     /// The node gets less traffic, and new replicas prefer other nodes.
     Raised,
-    /// Its replicas leave as well.
+    /// The node's replicas are also evicted.
     High,
 }
 
@@ -29,9 +29,9 @@ pub enum RiskLevel {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum FailureSignal {
-    /// The kernel has counted errors of the memory.
+    /// The kernel has reported memory errors.
     MemoryErrors,
-    /// The kernel has counted errors of a file system.
+    /// The kernel has reported file system errors.
     DiskErrors,
     /// Heartbeats came late.
     LateHeartbeats,
@@ -50,7 +50,7 @@ pub enum FailureSignal {
 /// The state of a machine's hardware.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Hardware {
-    /// The errors of the memory since the boot, corrected ones included.
+    /// The number of memory errors since boot, including corrected ones.
     pub memory_errors: u64,
     /// The errors of file systems.
     pub disk_errors: u64,

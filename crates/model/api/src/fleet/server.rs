@@ -25,13 +25,13 @@ pub struct ServerEntry {
     pub api: String,
     /// True if it is the leader.
     pub leader: bool,
-    /// True if it has a vote. A server without one is still catching up.
+    /// True if it is a Raft voter. A non-voter is still catching up.
     pub voter: bool,
-    /// True if it answers the leader.
+    /// True if the leader can reach it.
     pub reachable: bool,
 }
 
-/// A server's response when the leader asks for its condition.
+/// A server's response to the leader's health poll.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServerPresence {
     /// The newest cluster version that it supports.
@@ -59,9 +59,9 @@ pub struct JoinRequest {
 pub struct JoinResponse {
     /// The version of the response's format.
     pub schema: u32,
-    /// The new server's number in the group.
+    /// The new server's Raft ID.
     pub number: u64,
-    /// The id of the servers' group.
+    /// The ID of the Raft group.
     pub group: String,
 }
 
@@ -73,7 +73,7 @@ pub struct ServerMove {
     pub api: String,
 }
 
-/// A server as agents, users' commands and other servers remember it.
+/// An entry in the server list that agents, the CLI and other servers cache.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub struct KnownServer {
     /// Its name.

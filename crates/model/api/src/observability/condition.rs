@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Severity;
 
-/// Something that is wrong now. Its kind and its subject identify it while it lasts.
+/// An active problem, identified by its kind and subject.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Condition {
     /// The kind.
@@ -16,7 +16,7 @@ pub struct Condition {
     /// The object that it is about: `cluster`, `server/s1`, `node/n1`, `service/shop/web`, `job/shop/dump`, `volume/shop/db/0`,
     /// `objective/shop/web/checkout` or `base/edge`.
     pub subject: String,
-    /// Its urgency.
+    /// Its severity.
     pub severity: Severity,
     /// A sentence that names the subject, what is wrong, and the cause if that is known.
     pub message: String,
@@ -62,7 +62,7 @@ pub enum ConditionKind {
     VolumeSizeExceeded,
     /// A service or job names a service that another team has removed, or a port that it has changed.
     DanglingReference,
-    /// Replicas of a service exit again and again.
+    /// Replicas of a service keep crashing.
     CrashLoop,
     /// A service has no healthy replica.
     ServiceDown,
@@ -74,11 +74,11 @@ pub enum ConditionKind {
     JobFailed,
     /// The run of a job cannot start, or is still under way when the next one is due.
     JobOverdue,
-    /// Gateways respond to many requests for a service with a status from 500 to 599.
+    /// Gateways return 5xx for many requests to a service.
     HighErrorRate,
-    /// A service uses up the error budget of an objective too fast.
+    /// A service burns the error budget of an SLO too fast.
     ErrorBudgetBurn,
-    /// A log sink does not get a node's output.
+    /// A node cannot deliver its logs to a log sink.
     LogSinkFailing,
 }
 
@@ -100,7 +100,7 @@ impl Condition {
         Self { since: Some(since), ..self }
     }
 
-    /// Returns what identifies it while it lasts.
+    /// Returns the key that identifies the condition while it is active.
     pub fn key(&self) -> (ConditionKind, String) {
         (self.kind, self.subject.clone())
     }
@@ -126,7 +126,7 @@ impl fmt::Display for ConditionKind {
     }
 }
 
-/// The notification that a receiver of alerts gets when conditions have begun, changed their severity, or ended.
+/// The notification sent to an alert receiver when conditions start firing, change severity, or resolve.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Alert {
     /// The version of the message's format.
@@ -137,8 +137,8 @@ pub struct Alert {
     pub cluster: Name,
     /// The conditions that have begun, or changed their severity, since this receiver's last notification.
     pub firing: Vec<Condition>,
-    /// The conditions that have ended since then.
+    /// The conditions that have resolved since then.
     pub resolved: Vec<Condition>,
-    /// A line for each of them, for people.
+    /// A human-readable summary, one line per condition.
     pub text: String,
 }

@@ -37,14 +37,14 @@ pub struct ReplicaCounters {
     /// The resources of its processes; absent while none runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub process: Option<ProcessCounters>,
-    /// The time for which a limit has held its processes back, in microseconds.
+    /// The time for which it was CPU-throttled, in microseconds.
     pub throttled_time: u64,
     /// The traffic of its own network; absent if it uses the node's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub network: Option<NetworkCounters>,
-    /// The number of its processes that were killed for want of memory since the agent began.
+    /// The number of OOM kills since the agent started.
     pub oom_kills: u64,
-    /// The end of its last process.
+    /// The exit status of its last process.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_exit: Option<LastExit>,
     /// Its volumes, by name.
@@ -61,7 +61,7 @@ pub struct ProcessCounters {
     pub memory: u64,
 }
 
-/// The traffic of all interfaces of a network but its loopback. Each pair has what was received, and what was sent.
+/// The traffic of all non-loopback interfaces in a network namespace. Each pair is received, then transmitted.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NetworkCounters {
     /// The bytes.
@@ -74,16 +74,16 @@ pub struct NetworkCounters {
     pub errors: [u64; 2],
 }
 
-/// The end of a replica's process.
+/// The exit status of a replica's process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LastExit {
-    /// The exit code; 128 and the number of the signal if one has ended it.
+    /// The exit code; 128 + N if it was killed by signal N.
     pub code: i32,
     /// True if it was killed for want of memory.
     pub out_of_memory: bool,
 }
 
-/// The use of a volume.
+/// The disk usage of a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeCounters {
     /// The bytes of its files.

@@ -48,7 +48,7 @@ pub struct LiveNode {
 /// A service in the live view.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct LiveService {
-    /// The revision that its replicas are to have.
+    /// The desired revision.
     pub revision: Revision,
     /// The wanted number of replicas.
     pub desired: u32,
@@ -67,17 +67,17 @@ pub struct LiveService {
     /// The share of its requests that have failed in the last minutes, in thousandths.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub errors: Option<u16>,
-    /// The most urgent alert of its objectives.
+    /// The most severe alert among its SLOs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub alert: Option<Severity>,
 }
 
-/// A service with the programs of its revisions.
+/// A service with the unit of each revision.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceDetail {
     /// Its status.
     pub status: ServiceStatus,
-    /// The revisions that run, and those that an undo can go back to.
+    /// The running revisions, and those available for a rollback.
     pub units: BTreeMap<Revision, Arc<Unit>>,
     /// The strategy of its rollouts; absent if it is no longer declared.
     pub update: Option<Update>,
@@ -105,11 +105,11 @@ pub struct CallerStatus {
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct EvaluateRequest {
-    /// The name of the file to begin with.
+    /// The name of the entry file.
     pub root: String,
-    /// The texts of all files, by their names without a directory.
+    /// The contents of all files, by base name.
     pub files: BTreeMap<String, String>,
-    /// The declaration that they are, if that is not the fleet's.
+    /// The stack that they define; absent for the fleet's.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stack: Option<StackName>,
 }

@@ -7,11 +7,11 @@ use crate::{Stale, StateVersion};
 /// An event in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Event {
-    /// The event's number, which rises by one with every event.
+    /// The sequence number.
     pub number: u64,
     /// The time of the event, in milliseconds since 1970 (UTC).
     pub at: Timestamp,
-    /// The most by which that time is wrong; absent if the leader's clock had no error bound.
+    /// The error bound of that time; absent if the leader's clock had none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<Nanos>,
     /// The kind of the event.
@@ -42,7 +42,7 @@ pub enum EventKind {
     Rollout,
     /// A run of a job began, failed or ended.
     Job,
-    /// Another server leads now, or a server is silent, has a full disk, or has recovered.
+    /// The leader changed, or a server became unreachable, has a full disk, or recovered.
     Leader,
     /// A certificate or a token was issued or revoked, or the certificate authority changes.
     Trust,
@@ -50,13 +50,13 @@ pub enum EventKind {
     Secret,
     /// An operator's note.
     Note,
-    /// An objective is about to be missed, or is safe again.
+    /// An SLO is at risk, or has recovered.
     Objective,
     /// An alert was not delivered.
     Alert,
     /// A service has made a call that no rule of the mesh allows.
     Mesh,
-    /// The cluster has changed a service's number of replicas, proposes that, or cannot follow its load.
+    /// The autoscaler changed or recommended a replica count, or is blocked.
     Scale,
 }
 
@@ -79,7 +79,7 @@ impl EventKind {
         Self::Scale,
     ];
 
-    /// Returns the kind's word in JSON.
+    /// Returns the kind's name in JSON.
     pub const fn word(self) -> &'static str {
         match self {
             Self::Apply => "apply",
@@ -100,7 +100,7 @@ impl EventKind {
     }
 }
 
-/// Adds an operator's note to the events, as a mark to find again.
+/// Adds an operator's annotation to the event log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NoteRequest {

@@ -11,7 +11,7 @@ pub enum LogEntry<'a> {
     Line {
         /// The time at which it began to write the line.
         at: Option<Timestamp>,
-        /// The line without its end.
+        /// The line without its newline.
         text: &'a [u8],
     },
     /// All output up to now was sent.

@@ -4,12 +4,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::Line;
 
-/// The trouble of one node with a log sink.
+/// A node's delivery failures for one log sink.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct LogSinkFailure {
     /// The log sink.
     pub sink: ServiceName,
-    /// The reason why it gets nothing at the moment; absent if it does.
+    /// The current delivery error, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<Line>,
     /// The number of lines that it has refused lately.
@@ -18,7 +18,7 @@ pub struct LogSinkFailure {
     /// The reason for the last refusal.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refusal: Option<Line>,
-    /// The output that the node has deleted lately before the sink accepted it.
+    /// The amount of log output recently deleted before the sink accepted it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub lost: Bytes,
 }

@@ -1,4 +1,4 @@
-//! The measurements that agents send for the cluster's history.
+//! The samples that agents send for the cluster's metrics history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +17,7 @@ pub struct NodeSample {
     #[serde(deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_REPLICAS }>")]
     #[schemars(with = "Vec<(String, Option<f32>, u64)>")]
     pub replicas: Vec<(ReplicaId, Option<f32>, u64)>,
-    /// The own metrics of services, added up over their replicas on the node.
+    /// The application metrics of services, summed over their replicas on the node.
     #[serde(default, deserialize_with = "bounded::map::<_, _, _, { Heartbeat::MAX_REPLICAS }>")]
     pub services: BTreeMap<ServiceName, ServiceSample>,
     /// The requests that the node's gateways have routed to each service.
@@ -27,7 +27,7 @@ pub struct NodeSample {
         deserialize_with = "bounded::map::<_, _, _, { Heartbeat::MAX_REPLICAS }>"
     )]
     pub routed: BTreeMap<ServiceName, RoutedRequests>,
-    /// The replicas that have become healthy for the first time, each with the time since the node was told of it.
+    /// The replicas that became healthy for the first time, each with its startup time since assignment.
     #[serde(default, deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_REPLICAS }>")]
     #[schemars(with = "Vec<(String, Millis)>")]
     pub starts: Vec<(ReplicaId, Millis)>,
@@ -49,20 +49,20 @@ pub struct NodeSample {
     pub traffic: Vec<Flow>,
 }
 
-/// The own metrics of a service's replicas.
+/// The application metrics of a service's replicas.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceSample {
     /// The number of requests.
     pub requests: f64,
     /// The number of requests that have failed.
     pub errors: f64,
-    /// The other requests as a cumulative histogram: bounds in seconds, rising, each with the number that took no longer.
+    /// The cumulative latency histogram of successful requests: ascending upper bounds in seconds, each with its count.
     #[serde(default, deserialize_with = "bounded::first::<_, _, { ServiceSample::BUCKETS }>")]
     pub buckets: Vec<(f64, f64)>,
     /// The sums of its gauges, and the increases per second of its counters, by name.
     #[serde(default, deserialize_with = "bounded::map::<_, _, _, { ServiceSample::VALUES }>")]
     pub values: BTreeMap<String, f64>,
-    /// The reason why the metrics of a replica could not be read.
+    /// The error from scraping a replica, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<Line>,
 }
@@ -74,7 +74,7 @@ impl ServiceSample {
     pub const VALUES: usize = 16;
 }
 
-/// The times of some round trips between two nodes, in seconds.
+/// Round-trip time statistics between two nodes, in seconds.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RoundTrips {
     /// The median.
@@ -88,7 +88,7 @@ pub struct RoundTrips {
 pub struct SampleResponse {
     /// The time until the next sample is due.
     pub next: Millis,
-    /// The services on the node that have their own metrics.
+    /// The services on the node that expose metrics.
     pub scrape: BTreeMap<ServiceName, MetricsEndpoint>,
     /// The gateways on the node.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]

@@ -1,4 +1,4 @@
-//! The cluster's history of measurements.
+//! The cluster's built-in metrics history.
 
 use std::collections::BTreeMap;
 
@@ -27,7 +27,7 @@ pub enum SeriesSource {
     History,
     /// The Prometheus that is declared.
     Prometheus,
-    /// The cluster's own history, because the declared Prometheus has failed or has nothing.
+    /// The built-in history, because the configured Prometheus failed or has no data.
     Fallback,
 }
 

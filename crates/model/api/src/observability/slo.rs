@@ -1,4 +1,4 @@
-//! Key performance indicators, objectives, and alerts.
+//! Service level indicators (SLIs), objectives (SLOs) and alert severities.
 
 use std::fmt;
 
@@ -8,18 +8,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::Line;
 
-/// The key performance indicators of services.
+/// The SLIs and SLOs of services.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct SloReport {
     /// The version of the response's format.
     pub schema: u32,
-    /// The time over which they are taken. Objectives have their own.
+    /// The window of the SLIs. Each SLO has its own.
     pub window: Millis,
     /// The services, by name.
     pub services: Vec<ServiceSlos>,
 }
 
-/// The key performance indicators of one service. Each is absent if nothing was measured.
+/// The SLIs and SLOs of one service. An SLI is absent if there is no data.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceSlos {
     /// The service.
@@ -28,7 +28,7 @@ pub struct ServiceSlos {
     pub availability: Option<f64>,
     /// The number of replicas that have started.
     pub starts: u64,
-    /// The mean time from a node's order to a healthy replica, downloads included, in seconds.
+    /// The mean time from assignment to a healthy replica, including downloads, in seconds.
     pub start_seconds: Option<f64>,
     /// The longest of these times.
     pub slowest_start_seconds: Option<f64>,
@@ -40,13 +40,13 @@ pub struct ServiceSlos {
     pub deadline: Option<Millis>,
     /// The share of requests that have succeeded within the deadline, from 0 to 1.
     pub in_time: Option<f64>,
-    /// The share of requests that may have been in time or late, within the errors of the clocks. The others have missed the
-    /// deadline. Absent unless the service declares `deadline_from`.
+    /// The fraction of requests that clock error makes impossible to classify as in time or late. The rest missed the deadline. Absent
+    /// unless the service declares `deadline_from`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub indeterminate: Option<f64>,
     /// The mean jitter between its nodes and others, in seconds.
     pub jitter_seconds: Option<f64>,
-    /// The reason why its own metrics could not be read lately.
+    /// A recent error from scraping its metrics.
     pub problem: Option<Line>,
     /// Its objectives.
     pub objectives: Vec<ObjectiveStatus>,
@@ -57,27 +57,27 @@ pub struct ServiceSlos {
 pub struct ObjectiveStatus {
     /// Its name.
     pub name: Name,
-    /// Its declaration.
+    /// Its definition.
     pub declared: Objective,
-    /// The good share within its window, from 0 to 1; absent if nothing was measured.
+    /// The ratio of good events in its window, from 0 to 1; absent if there is no data.
     pub good: Option<f64>,
     /// The share of its error budget that is left. It is negative once the objective is missed.
     pub budget_left: f64,
-    /// The pace at which the budget is used lately; at 1 it lasts exactly for the window.
+    /// The recent burn rate; at 1, the budget lasts exactly for the window.
     pub burn_rate: f64,
-    /// The time until the budget is gone at that pace, if that is within the window.
+    /// The time until the budget is exhausted at that rate, if within the window.
     pub exhausted_in: Option<Millis>,
-    /// The alert that is raised.
+    /// The severity of the firing alert, if any.
     pub alert: Option<Severity>,
 }
 
-/// The urgency of a condition.
+/// The severity of a condition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// Somebody should look within a day.
+    /// Needs attention within a day.
     Ticket,
-    /// Somebody must act now.
+    /// Needs immediate action.
     Page,
 }
 

@@ -16,8 +16,8 @@ use crate::{
 pub struct Status {
     /// The version of the response's format.
     pub schema: u32,
-    /// The index, which rises with every change of the status. A watch waits for one greater than a given index.
-    /// Outdated answers have a separate index.
+    /// The watch index, which increases with every status change. A watch blocks until it exceeds a given value. Stale reads have a
+    /// separate index.
     pub index: u64,
     /// The cluster's name; none before the first apply.
     pub cluster: Option<Name>,
@@ -29,16 +29,16 @@ pub struct Status {
     pub revision: Option<Revision>,
     /// The servers.
     pub servers: Vec<ServerStatus>,
-    /// Everything that is wrong, the most urgent first.
+    /// The active conditions, most severe first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
     /// The rebalancing that is under way.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rebalance: Option<RebalanceStatus>,
-    /// The room that is kept for expected replicas.
+    /// The capacity reserved for forecast replicas.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reservations: Vec<crate::Reservation>,
-    /// The nodes that went silent together and are therefore not declared lost for a while.
+    /// The nodes that became unreachable together, and are therefore not declared lost for a while.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hold: Option<HoldStatus>,
     /// The services, by name.
@@ -51,7 +51,7 @@ pub struct Status {
     pub bases: Vec<BaseStatus>,
     /// The nodes, by name.
     pub nodes: Vec<NodeStatus>,
-    /// The declaration of each service, job and log sink that is not the fleet's.
+    /// The stack of each service, job and log sink that is not the fleet's.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub declared_by: BTreeMap<ServiceName, StackName>,
     /// The state that an outdated response is from; absent unless the request allowed one (`stale=true`).
@@ -59,15 +59,14 @@ pub struct Status {
     pub stale: Option<Stale>,
 }
 
-/// Nodes that went silent together. More likely than a failure of all of them, the network has failed, or the leader itself.
+/// Nodes that became unreachable together. A network partition or a faulty leader is more likely than all of them failing.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct HoldStatus {
     /// The nodes, by name.
     pub nodes: Vec<Name>,
     /// The time when the first of them was held, in milliseconds since 1970 (UTC).
     pub since: Timestamp,
-    /// The time when the first of them are declared lost if they stay silent, in milliseconds since 1970 (UTC). The
-    /// others follow in batches.
+    /// The time when the first of them are declared lost if they stay unreachable, in Unix milliseconds. The others follow in batches.
     pub until: Timestamp,
 }
 
@@ -80,7 +79,7 @@ pub struct ServerStatus {
     pub api: String,
     /// True if it is the leader.
     pub leader: bool,
-    /// True if it has a vote. A server without one is still catching up.
+    /// True if it is a Raft voter. A non-voter is still catching up.
     pub voter: bool,
 }
 
@@ -94,7 +93,7 @@ impl ServerStatus {
 pub struct ServiceStatus {
     /// Its name.
     pub name: ServiceName,
-    /// The revision that its replicas are to have.
+    /// The desired revision.
     pub revision: Revision,
     /// True for a daemon, which has one replica on every node that fits.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -102,15 +101,15 @@ pub struct ServiceStatus {
     /// The namespace whose quota it counts against.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<Name>,
-    /// The service's priority. If there is no room for all services, those of lower priority are stopped.
+    /// The service's priority. When capacity is short, services of lower priority are preempted.
     #[serde(default, skip_serializing_if = "is_default")]
     pub priority: i32,
     /// The wanted number of replicas; for a daemon, the number of nodes that fit.
     pub desired: u32,
-    /// The fewest and the most replicas, if the cluster chooses their number.
+    /// The minimum and maximum replica count, if the service is autoscaled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auto: Option<[u32; 2]>,
-    /// The size of its replicas beside their use, if the cluster chooses it or can propose one.
+    /// The requested and used resources of its replicas, if the cluster sizes them or has a recommendation.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<crate::Sizing>,
     /// The override of the number of replicas, if it is not the file's.
@@ -153,7 +152,7 @@ pub struct RolloutStatus {
     /// The number of replicas that are healthy with a new process; absent unless the service is being restarted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restarted: Option<u32>,
-    /// The time since when it waits for its next step, is paused, or has ended, in milliseconds since 1970 (UTC).
+    /// The time of its last transition (step, pause or completion), in Unix milliseconds.
     pub since: Timestamp,
     /// The time when it started, in milliseconds since 1970 (UTC).
     pub started: Timestamp,
@@ -169,9 +168,9 @@ pub enum RolloutState {
     Done,
     /// The rollout failed, and replicas stay as they are.
     Failed,
-    /// The rollout failed, and replicas go back to the revision before.
+    /// The rollout failed, and replicas are rolling back to the previous revision.
     RollingBack,
-    /// The rollout failed, and every replica has the revision before again.
+    /// The rollout failed, and all replicas were rolled back to the previous revision.
     RolledBack,
     /// Another rollout replaced it before it had ended. Only past rollouts have this state.
     Superseded,
@@ -192,9 +191,9 @@ pub struct ReplicaStatus {
     pub ports: BTreeMap<Name, u16>,
     /// The revision that it has, or will have if it is pending.
     pub revision: Option<Revision>,
-    /// The number of times that its process was restarted after it had ended by itself.
+    /// The number of restarts after its process exited unexpectedly.
     pub restarts: u32,
-    /// A message: why it is pending, or how its last process ended.
+    /// The reason why it is pending, or the exit reason of its last process.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
 }
@@ -203,7 +202,7 @@ pub struct ReplicaStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum ReplicaState {
-    /// It is not placed, or its node has not taken it up yet.
+    /// It is not placed, or its node has not applied the assignment yet.
     Pending,
     /// It is being started.
     Starting,
@@ -215,11 +214,11 @@ pub enum ReplicaState {
     Unhealthy,
     /// It is being stopped.
     Stopping,
-    /// Its process has ended or could not be started. It is started again after a pause.
+    /// Its process exited or failed to start. It is restarted after a backoff.
     Failed,
-    /// Its process has failed at least three times in a row, and the present one, if any, has not lasted yet.
+    /// Its process failed at least three times in a row, and the current one, if any, is not stable yet.
     CrashLoop,
-    /// Its process has succeeded and is not started again. This is how attempts of jobs end.
+    /// Its process exited successfully and is not restarted, as for job attempts.
     Completed,
     /// It is placed, and only the leader knows its state, but another server gave the response.
     Unknown,
@@ -266,11 +265,11 @@ pub struct NodeStatus {
     /// The time when its agent was started, by the node's own clock, in milliseconds since 1970.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started: Option<Timestamp>,
-    /// The CPU time that replicas may reserve on it in total.
+    /// Its allocatable CPU.
     pub cpu: Cpu,
     /// The CPU time that its replicas reserve.
     pub cpu_used: Cpu,
-    /// The memory that replicas may reserve on it in total.
+    /// Its allocatable memory.
     pub memory: Bytes,
     /// The memory that its replicas reserve.
     pub memory_used: Bytes,
@@ -283,16 +282,16 @@ pub struct NodeStatus {
     /// The agent's report about its NixOS system; absent if the agent activates none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system: Option<SystemReport>,
-    /// The time from which a lost node gets replicas again, if it is back and has to wait because it was lost too often.
+    /// The time when a flapping node becomes schedulable again, if it is back but was lost too often.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub returns: Option<Timestamp>,
-    /// Its risk of failing soon, if it shows signs of that and the spec asks for them.
+    /// Its risk of failing soon, if it shows failure signals and the spec enables risk tracking.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub risk: Option<crate::Risk>,
     /// The agent's last measurement of its clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clock: Option<crate::ClockReport>,
-    /// The log sinks that do not get all output of the node.
+    /// The log sinks that are failing on this node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub log_sinks: Vec<LogSinkFailure>,
     /// The agent's message about the node: `"no cgroup: limits are not enforced"`.

@@ -40,7 +40,7 @@ pub struct ReplicaUsage {
     pub run: u64,
     /// The CPU time that its processes have used, in microseconds.
     pub cpu_time: u64,
-    /// The memory that its processes use, without files that the kernel could drop.
+    /// Its working set: the memory in use, excluding reclaimable page cache.
     pub memory: Bytes,
     /// The memory that it may use.
     pub memory_limit: Bytes,

@@ -1,4 +1,4 @@
-//! Deserialisation of lists and maps from machines that may send any number of entries.
+//! Size-limited deserialisation of lists and maps from untrusted machines.
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -1,4 +1,4 @@
-//! Texts of git and SSH that are checked when they are read, so that they are safe as arguments of programs and in files.
+//! Validated git and SSH strings, safe to use as command arguments and in files.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -76,14 +76,14 @@ checked_text! {
 }
 
 checked_text! {
-    /// The URL of a repository elsewhere.
+    /// The URL of an external repository.
     GitUrl, is_url,
     "a repository URL must begin with https://, http://, git:// or ssh://, or have the form git@HOST:PATH, and must contain no \
      password"
 }
 
 impl CommitId {
-    /// Returns the first digits, for people.
+    /// Returns the abbreviated hash.
     pub fn short(&self) -> &str {
         &self.0[..8]
     }

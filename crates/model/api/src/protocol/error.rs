@@ -39,15 +39,15 @@ pub enum ErrorCode {
     TooLarge,
     /// The cluster's state does not allow the request: 409.
     Conflict,
-    /// The plan is outdated: the apply would do something else now: 409.
+    /// The plan is out of date, so the apply would make different changes: 409.
     PlanOutdated,
-    /// The request can be read and asks for something that cannot be done here: 422.
+    /// The request is well-formed but not supported here: 422.
     Unsupported,
     /// The idempotency key was used for another request: 422.
     KeyReused,
     /// The server is overloaded and has not begun the request. Try again after the time in `Retry-After`: 429.
     Overloaded,
-    /// There is no leader, or it did not answer in time. Try again: 503.
+    /// There is no leader, or it timed out. Retry: 503.
     Unavailable,
     /// The disk is nearly full, so nothing can be changed: 507.
     ReadOnly,

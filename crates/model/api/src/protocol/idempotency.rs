@@ -2,7 +2,7 @@ use std::fmt;
 use std::hash::{BuildHasher, RandomState};
 use std::str::FromStr;
 
-/// The idempotency key of a request that changes something. However often the request arrives, it is carried out once.
+/// The idempotency key of a write request. The request is executed once, however often it is retried.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IdempotencyKey(String);
 

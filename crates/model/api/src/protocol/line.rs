@@ -4,10 +4,10 @@ use std::ops::Deref;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// One line of plain text from a machine, for users to read: of limited length, and without characters that control a terminal.
+/// One sanitized line of text from a machine, for display: limited in length, and free of terminal control characters.
 ///
-/// Creating one never fails. Line ends and tabs become spaces. Other control characters and those that reverse the
-/// direction of text become `\u{fffd}`. Text that is too long is cut.
+/// Creating one never fails. Newlines and tabs become spaces. Other control characters and bidi overrides become `\u{fffd}`. Long text is
+/// truncated.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize)]
 #[serde(transparent)]
 pub struct Line(String);

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 
 /// The index of an entry in the servers' Raft log.
 ///
-/// It says which of two changes of the group's members is the later one. It is not a [`crate::StateVersion`]: one entry
-/// may have several commands, or none. The default, 0, comes before all changes.
+/// It orders membership changes. It is not a [`crate::StateVersion`]: one entry may have several commands, or none. The default, 0,
+/// precedes all changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 #[schemars(inline)]

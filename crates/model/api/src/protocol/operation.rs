@@ -22,16 +22,15 @@ pub struct Operation {
     pub kind: RequestKind,
     /// The class of its requests' bodies, which decides how large they may be.
     pub body: BodySize,
-    /// True if its requests carry an idempotency key: they change the replicated state, and each is carried out once
-    /// however often it arrives.
+    /// True if its requests change the replicated state, and so carry an idempotency key.
     pub is_write: bool,
-    /// True if the server that is asked answers from its own state, and does not forward the request to the leader.
+    /// True if the receiving server responds from its local state instead of forwarding to the leader.
     pub is_local: bool,
-    /// True if the server that an agent asks answers it, and passes on to the leader only what that needs.
+    /// True if the receiving server responds to the agent itself, and forwards only what the leader needs.
     pub is_relayed: bool,
-    /// True if the body of a request is a stream that goes on while the response is sent. Such a request cannot be repeated.
+    /// True if the request body keeps streaming while the response is sent. Such a request cannot be retried.
     pub is_duplex: bool,
-    /// The longest time that a server works on a response, if that is more than a few seconds.
+    /// The maximum processing time, if more than a few seconds.
     pub work: Duration,
     /// The query parameters, each with its description.
     pub query: &'static [(&'static str, &'static str)],
@@ -54,11 +53,11 @@ pub trait TypedOperation {
     const OPERATION: &'static Operation;
 }
 
-/// The body of a response that is a plain stream of text, and no JSON value.
+/// Marks a response body that is a plain text stream instead of JSON.
 #[derive(Debug, Clone, Copy)]
 pub struct Text;
 
-/// The query parameter of operations that any server can answer from its own state.
+/// The query parameter of operations that allow stale reads.
 pub(crate) const STALE: (&str, &str) = (
     "stale",
     "`true` to allow a stale read from any server's local state; the `icefield-stale` header then reports its age. By default, \
@@ -107,7 +106,7 @@ const fn declare(
     }
 }
 
-/// The details that few operations have.
+/// Optional settings.
 impl Operation {
     pub(crate) const fn query(mut self, query: &'static [(&'static str, &'static str)]) -> Self {
         self.query = query;
@@ -119,25 +118,25 @@ impl Operation {
         self
     }
 
-    /// Sets the longest time that a server works on a response, in seconds.
+    /// Sets the maximum processing time, in seconds.
     pub(crate) const fn works_for(mut self, seconds: u64) -> Self {
         self.work = Duration::from_secs(seconds);
         self
     }
 
-    /// Declares that each server answers the agents that are connected to it.
+    /// Declares that each server responds to its connected agents itself.
     pub(crate) const fn relayed(mut self) -> Self {
         self.is_relayed = true;
         self
     }
 
-    /// Declares that the body of a request goes on while the response is sent.
+    /// Declares that the request body keeps streaming while the response is sent.
     pub(crate) const fn duplex(mut self) -> Self {
         self.is_duplex = true;
         self
     }
 
-    /// Declares that each server answers by itself.
+    /// Declares that requests are never forwarded to the leader.
     pub(crate) const fn local(mut self) -> Self {
         self.is_local = true;
         self
@@ -172,7 +171,7 @@ impl Operation {
         }
     }
 
-    /// Returns true if any server can answer from its own state, when the request says `stale=true`.
+    /// Returns true if the operation allows stale reads (`stale=true`).
     pub fn may_be_stale(&self) -> bool {
         self.query.iter().any(|(name, _)| *name == STALE.0)
     }

@@ -1,13 +1,11 @@
-/// A kind of request. Servers limit how many requests of each kind are in progress, so that none keeps another from
-/// being served.
+/// A class of requests with its own concurrency limit, so that no class can starve another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequestKind {
-    /// Agents' reports. They are the last to be refused, because a node that is not heard from loses its replicas.
+    /// Agent heartbeats. They are shed last, because a node that misses heartbeats loses its replicas.
     Heartbeat,
-    /// Agents that wait for their next plan or for changed endpoints, or ask where to get a closure. There are as many
-    /// as there are agents, and each costs little.
+    /// Agent long polls for node configs and endpoints, and closure peer lookups. They scale with the fleet, and each is cheap.
     NodeConfig,
-    /// People and programs that wait for something to change. A [`Self::Read`] that waits is one.
+    /// Long polls of users and API clients, including a [`Self::Read`] that blocks.
     Watch,
     /// Reads of existing data. Each may hold a copy of the whole status until its client has received it.
     Read,
@@ -15,7 +13,7 @@ pub enum RequestKind {
     Write,
     /// Requests that need placement: plans, applies, scales, explanations, better layouts. Their handlers may block.
     Compute,
-    /// Logs of replicas, as long as somebody reads them.
+    /// Log streams.
     Stream,
     /// Sessions with running replicas. Their bodies go in both directions until one side ends the session.
     Session,

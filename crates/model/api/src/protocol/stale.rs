@@ -4,13 +4,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::StateVersion;
 
-/// The state that a response is from which a server gave on its own, without asking the others. It may be out of date.
+/// The freshness of a stale read, which a server served from its local state without contacting the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Stale {
     /// The version of the server's state.
     pub version: StateVersion,
-    /// The time when the server last heard from a leader, or was a leader that a majority answered, in milliseconds
-    /// since 1970; none if that has not happened since its start.
+    /// The time of the server's last contact with a leader (or, as the leader, with a quorum), in Unix milliseconds; none if there was none
+    /// since it started.
     pub last_leader_contact: Option<Timestamp>,
 }
 

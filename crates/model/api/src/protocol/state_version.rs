@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 
 /// A version of the replicated state: the number of the command that led to it.
 ///
-/// Every server gives a command the same number, and later commands have higher ones. So a version also names what its
-/// command has put in force, such as a spec in `icefield cluster history`. The default is the version of the empty state, 0.
+/// Every server gives a command the same number, and numbers increase. So a version also identifies what its command applied, such as a
+/// spec in `icefield cluster history`. The default, 0, is the empty state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 #[schemars(inline)]

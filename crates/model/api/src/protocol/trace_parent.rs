@@ -25,7 +25,7 @@ impl fmt::Display for TraceParent {
     }
 }
 
-/// A text that is no [`TraceParent`].
+/// An error from parsing a [`TraceParent`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid traceparent")]
 pub struct InvalidTraceParent;

@@ -1,4 +1,4 @@
-//! The reasons for the numbers of replicas that the cluster chooses, its forecasts, and replays of the past.
+//! Autoscaling: the reasons for scaling, forecasts, and replays of past load.
 
 use std::fmt;
 
@@ -42,17 +42,17 @@ impl fmt::Display for ScaleReason {
     }
 }
 
-/// The reason why a service has another number of replicas than its load needs.
+/// The reason why the autoscaler cannot match a service's replica count to its load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum ScalingBlocker {
-    /// A part of its target is not measured.
+    /// A target metric has no data.
     Unmeasured,
     /// Its `max` is too low.
     AtMax,
-    /// Further replicas have found no room lately.
+    /// Additional replicas could not be placed recently.
     NoCapacity,
-    /// A person has set the number.
+    /// A user has pinned the replica count.
     Pinned,
 }
 
@@ -67,17 +67,17 @@ impl fmt::Display for ScalingBlocker {
     }
 }
 
-/// A rule for the capacity of a service.
+/// An autoscaling rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum ScalingRule {
-    /// The same number all the time.
+    /// A fixed replica count.
     Fixed,
-    /// The plain rule, which is that of Kubernetes' horizontal autoscaler.
+    /// The reactive rule of the Kubernetes Horizontal Pod Autoscaler.
     Hpa,
-    /// The fixed number, with the size that Kubernetes' vertical autoscaler gives.
+    /// A fixed replica count, sized as by the Kubernetes Vertical Pod Autoscaler.
     Vpa,
-    /// The plain rule, and at least what is expected in the next hour, like the predictive scaling of AWS.
+    /// The reactive rule with the next hour's forecast as a floor, like AWS predictive scaling.
     Predictive,
     /// The rule that did best on the day before, and forecasts: `auto()`.
     Icefield,
@@ -87,13 +87,13 @@ impl ScalingRule {
     /// All rules.
     pub const ALL: [Self; 5] = [Self::Fixed, Self::Hpa, Self::Vpa, Self::Predictive, Self::Icefield];
 
-    /// Returns its name for people.
+    /// Returns the display name.
     pub const fn name(self) -> &'static str {
         ["fixed", "HPA", "VPA", "predictive", "Icefield"][self as usize]
     }
 }
 
-/// The use that is made of a service's forecasts.
+/// The effect of a service's forecasts on autoscaling, or the reason why they are ignored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum ForecastUse {
@@ -101,7 +101,7 @@ pub enum ForecastUse {
     Used,
     /// The service has `learn = False`.
     Off,
-    /// It has fewer than two days of history, or its days are not alike.
+    /// It has fewer than two days of history, or no daily pattern.
     NoPattern,
     /// Its replicas start faster than its load is measured.
     QuickStart,
@@ -109,7 +109,7 @@ pub enum ForecastUse {
     Inaccurate,
 }
 
-/// The load that a service has had and is expected to have, and what the cluster does about it.
+/// The past and forecast load of a service, and the autoscaler's reaction.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Forecast {
     /// The version of the response's format.
@@ -120,21 +120,21 @@ pub struct Forecast {
     pub autoscale: Autoscale,
     /// Its number of replicas.
     pub replicas: u32,
-    /// The number that it would have if the cluster acted; absent if it does.
+    /// The recommended replica count; absent if the autoscaler applies it itself.
     pub proposed: Option<u32>,
     /// The replicas that its load needs now; absent if that is not measured.
     pub need: Option<f32>,
-    /// The reason why it has another number.
+    /// The reason why the replica count does not match the load.
     pub blocker: Option<ScalingBlocker>,
     /// The time for which its rule keeps replicas after they were last needed.
     pub scale_down_delay: Millis,
     /// True if its rule adds replicas while the load rises.
     pub follows_trend: bool,
-    /// The time within which 99 % of its replicas have started.
+    /// The 99th percentile of its replicas' startup time.
     pub start: Millis,
     /// The use of its forecasts.
     pub forecasts: ForecastUse,
-    /// The number of forecasts that have asked for more replicas since this server leads.
+    /// The number of forecasts that called for a scale-up during this leader's term.
     pub judged: u32,
     /// The number of those that were too high.
     pub too_high: u32,
@@ -146,10 +146,10 @@ pub struct Forecast {
     pub changes: Vec<(Timestamp, u32)>,
 }
 
-/// A part of the past. Each value is the highest in its time, and absent if nothing was measured.
+/// The load in a past interval. Each value is the interval's peak, and absent if there is no data.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct PastLoad {
-    /// The start of the time.
+    /// The start of the interval.
     pub at: Timestamp,
     /// The replicas that the load needed.
     pub need: Option<f32>,
@@ -157,14 +157,14 @@ pub struct PastLoad {
     pub healthy: Option<f32>,
 }
 
-/// A part of the future, in the replicas that the load will need.
+/// The forecast load in a future interval, in replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ExpectedLoad {
-    /// The start of the time.
+    /// The start of the interval.
     pub at: Timestamp,
-    /// The highest expected need in that time.
+    /// The forecast peak.
     pub need: f32,
-    /// The bounds within which the past days were for 80 % of the time.
+    /// The 80 % prediction interval, from past days.
     pub band: [f32; 2],
 }
 
@@ -187,7 +187,7 @@ pub struct Replay {
     pub budget: f64,
     /// The result of each rule.
     pub outcomes: Vec<RuleOutcome>,
-    /// The cheapest rule within the budget that Icefield has, or else the one of those that has lost least.
+    /// The cheapest of Icefield's rules that stays within the budget, or else the one that lost the least demand.
     pub proposed: ScalingRule,
 }
 

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Stale;
 
-/// The reasons why each replica of a service is where it is.
+/// The placement explanation for each replica of a service.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceExplanation {
     /// The version of the response's format.
@@ -19,7 +19,7 @@ pub struct ServiceExplanation {
     pub stale: Option<Stale>,
 }
 
-/// The reasons why one replica is where it is.
+/// The placement explanation for one replica.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ExplainedReplica {
     /// The reason that was given when it was placed there; none if it is not placed.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::StateVersion;
 
-/// Asks for a better layout.
+/// A request to search for a better placement.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct RebalanceRequest {
@@ -20,7 +20,7 @@ pub struct RebalanceRequest {
     /// The solvers; `search` by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub solver: Option<SolverChoice>,
-    /// The time within which expected replicas get room reserved: at most [`Self::MAX_AHEAD`]; none by default.
+    /// The horizon for reserving capacity for forecast replicas: at most [`Self::MAX_AHEAD`]; none by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ahead: Option<Millis>,
 }
@@ -28,7 +28,7 @@ pub struct RebalanceRequest {
 impl RebalanceRequest {
     /// The longest search, in seconds.
     pub const MAX_SECONDS: u64 = 60;
-    /// The longest time for which room is reserved: a day.
+    /// The maximum reservation horizon: a day.
     pub const MAX_AHEAD: Millis = Millis::new(24 * 3_600_000);
 }
 
@@ -36,7 +36,7 @@ impl RebalanceRequest {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct RebalanceProblemRequest {
-    /// The time within which expected replicas get room reserved: at most a day; none by default.
+    /// The horizon for reserving capacity for forecast replicas: at most a day; none by default.
     pub ahead: Millis,
 }
 
@@ -95,10 +95,10 @@ pub struct RebalanceProposal {
     pub after: f64,
     /// The changes; empty if no better layout was found.
     pub changes: Vec<Change>,
-    /// The room for expected replicas once the changes are made. Both costs count these replicas.
+    /// The capacity reserved for forecast replicas after the changes. Both costs include these replicas.
     #[serde(default)]
     pub reservations: Vec<Reservation>,
-    /// The number of expected replicas for which there is no room.
+    /// The number of forecast replicas for which there is no capacity.
     #[serde(default)]
     pub unreserved: u32,
     /// The result of each solver.
@@ -135,7 +135,7 @@ pub struct MeasuredInputs {
     pub forecasts: u32,
 }
 
-/// Room on a node that is kept for one replica which a service is expected to need.
+/// Capacity reserved on a node for one replica that a service is forecast to need.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Reservation {
@@ -143,9 +143,9 @@ pub struct Reservation {
     pub service: ServiceName,
     /// The node.
     pub node: Name,
-    /// The room.
+    /// The reserved resources.
     pub size: Size,
-    /// The time at which it is given up, in milliseconds since 1970 (UTC).
+    /// The expiry, in Unix milliseconds.
     pub until: Timestamp,
 }
 
@@ -154,7 +154,7 @@ impl Reservation {
     pub const MAX: usize = 1_000;
 }
 
-/// Starts to carry out a proposal.
+/// Starts to apply a proposal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RebalanceStart {
@@ -162,7 +162,7 @@ pub struct RebalanceStart {
     pub version: StateVersion,
     /// The proposal's changes, or some of them.
     pub changes: Vec<Change>,
-    /// The proposal's reservations, or some of them. They replace those in force.
+    /// The proposal's reservations, or some of them. They replace the current ones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reservations: Vec<Reservation>,
 }

@@ -6,31 +6,31 @@ use icefield_spec::{Bytes, Cpu, Millis, Size};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The size of a service's replicas beside their use.
+/// The resource requests of a service's replicas, compared with their usage.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Sizing {
-    /// The size that is asked of nodes: the declared one, or the one that the cluster has chosen.
+    /// The resource request: declared, or chosen by the cluster.
     pub requested: Size,
-    /// The most CPU that the cluster may choose; absent if it does not change the CPU.
+    /// The maximum CPU request that the cluster may choose; absent if it does not manage CPU.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_cpu: Option<Cpu>,
     /// The same for the memory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_memory: Option<Bytes>,
-    /// The mean CPU of a replica in the last day, and the most memory of one in the last seven.
+    /// A replica's mean CPU usage over the last day, and its peak memory over the last seven days.
     pub used: Option<Size>,
-    /// The size that fits that use, without regard to any bounds.
+    /// The recommended size for that usage, ignoring bounds.
     pub proposed: Option<Size>,
     /// The time for which the use was measured in the last day.
     pub measured: Millis,
-    /// True if it keeps its memory, because a replica was killed for want of it in the last seven days.
+    /// True if its memory is not reduced, because a replica was OOM-killed in the last seven days.
     pub killed: bool,
-    /// The number of replicas that do not have the size that is asked for yet.
+    /// The number of replicas that still have to be resized.
     pub waiting: u32,
 }
 
 impl Sizing {
-    /// True if the cluster chooses the size, or if the proposal is less than half or more than all of what is asked.
+    /// True if the cluster chooses the size, or if the recommendation is above the request or below half of it.
     pub fn is_notable(&self) -> bool {
         let differs = |requested: u64, proposed: u64| proposed > requested || proposed < requested / 2;
         let requested = self.requested;
@@ -42,7 +42,7 @@ impl Sizing {
     }
 }
 
-/// The reason for another size.
+/// The reason for a resize.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SizeReason {
@@ -50,7 +50,7 @@ pub enum SizeReason {
     Use(Size),
     /// A replica uses this much memory, which is near its limit.
     NearLimit(Bytes),
-    /// A replica was killed at this limit.
+    /// A replica was OOM-killed at this limit.
     Killed(Bytes),
 }
 

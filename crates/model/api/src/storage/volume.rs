@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{CopyProgress, Stale, VolumeFault};
 
-/// The volumes on nodes' own disks: those that replicas use, and orphaned ones.
+/// The local volumes of all nodes, in use or orphaned.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Volumes {
     /// The version of the response's format.
@@ -35,7 +35,7 @@ pub struct VolumeStatus {
     pub epoch: Epoch,
     /// The node that it is on.
     pub node: Name,
-    /// Its use.
+    /// Its state.
     #[serde(flatten)]
     pub state: VolumeState,
     /// The reason why the node's disk does not have this copy.
@@ -68,7 +68,7 @@ pub struct VolumeOwner {
     pub index: Option<ReplicaIndex>,
 }
 
-/// The use of a volume.
+/// The state of a volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "state", rename_all = "kebab-case")]
 pub enum VolumeState {
@@ -78,7 +78,7 @@ pub enum VolumeState {
     Waiting,
     /// Nothing uses the volume.
     Orphaned {
-        /// The time since when this is so, in milliseconds since 1970 (UTC).
+        /// The time when it was orphaned, in Unix milliseconds.
         since: Timestamp,
         /// The reason, which also decides whether its owner gets it back.
         reason: OrphanReason,
@@ -94,7 +94,7 @@ impl VolumeState {
     }
 }
 
-/// The reason why nothing uses a volume.
+/// The reason why a volume is orphaned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum OrphanReason {
@@ -104,7 +104,7 @@ pub enum OrphanReason {
     ScaledDown,
     /// The owner no longer declares this key. It gets the volume back with the key, unless it is pinned to another node by then.
     Detached,
-    /// An operator has given it up.
+    /// An operator released it.
     Released,
     /// Another node has a newer copy.
     Outdated,
@@ -139,7 +139,7 @@ pub struct VolumeSize {
     pub free: Bytes,
 }
 
-/// The facts about a move of volumes that is possible.
+/// The preview of a feasible volume move.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeMovePreview {
     /// The version of the response's format.

@@ -23,7 +23,7 @@ pub enum CopyState {
     Copying(CopyProgress),
     /// It is complete, equals the original, and is safely on disk.
     Done,
-    /// It was given up.
+    /// It was aborted.
     Failed {
         /// The reason.
         reason: CopyFailure,
@@ -43,7 +43,7 @@ pub struct CopyProgress {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema, thiserror::Error)]
 #[serde(rename_all = "kebab-case")]
 pub enum CopyFailure {
-    /// The other node sent nothing for a long time, or the copy broke off again and again.
+    /// The source node timed out, or the transfer was interrupted repeatedly.
     #[error("cannot fetch the data from the source node; see the target's agent log")]
     Unreachable,
     /// The disk had too little space.

@@ -21,7 +21,7 @@ pub struct VolumeInventory {
         deserialize_with = "bounded::map::<_, _, _, { VolumeInventory::MAX }>"
     )]
     pub volumes: BTreeMap<VolumeId, StoredVolume>,
-    /// The replicas with volumes of any kind in the plan that the agent follows.
+    /// The replicas with volumes of any kind in the agent's current node config.
     #[serde(
         default,
         skip_serializing_if = "BTreeMap::is_empty",

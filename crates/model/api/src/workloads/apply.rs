@@ -13,8 +13,8 @@ pub struct ApplyRequest {
     /// True to apply the spec even if some replicas fit on no node. Otherwise such a spec is refused.
     #[serde(default)]
     pub allow_unplaced: bool,
-    /// The basis of the plan that was made for this spec. If the basis has changed, the apply is refused, and the
-    /// answer says what has changed. Without it, the spec is applied whatever has changed.
+    /// The precondition from the plan for this spec. If it no longer holds, the apply is rejected with what has changed. If absent, the
+    /// spec is applied unconditionally.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expect: Option<PlanBasis>,
     /// The stack that the spec replaces. Without it, that is the fleet's. All others stay as they are.
@@ -26,7 +26,7 @@ pub struct ApplyRequest {
 }
 
 impl ApplyRequest {
-    /// Creates a request that puts `spec` in force whatever is there now, even if some replicas fit on no node.
+    /// Creates a request that applies `spec` without a precondition, even if some replicas cannot be placed.
     pub fn unconditional(spec: Spec) -> Self {
         Self { spec, allow_unplaced: true, expect: None, stack: None, take_over: false }
     }
@@ -37,7 +37,8 @@ impl ApplyRequest {
     }
 }
 
-/// The basis of a plan. An apply that carries it is refused if it would no longer do what the plan says.
+/// The state that a plan was computed from, for optimistic concurrency. An apply that carries it is rejected if it would no longer match
+/// the plan.
 ///
 /// The behaviour of replicas (crashes, restarts, health) is not part of it, and so never causes a refusal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
@@ -58,12 +59,11 @@ pub struct PlanBasis {
 pub struct ApplyResponse {
     /// The version of the answer's format.
     pub schema: u32,
-    /// The revision of the spec, now in force.
+    /// The revision of the applied spec.
     pub revision: Revision,
-    /// The version of the state that the apply led to. If the spec was in force already, this is the version of the earlier
-    /// apply.
+    /// The resulting state version. If the spec was already applied, this is the version of the earlier apply.
     pub version: StateVersion,
-    /// The changes. They are not stored: the answer to a repeated request shows what is still to change.
+    /// The changes. They are not stored, so the response to a retry shows only what remains to change.
     pub report: PlanReport,
     /// The id of the apply's trace, if the cluster exports traces.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -27,9 +27,9 @@ pub struct EndpointChanges {
     /// The cluster's name; absent before the first apply.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<Name>,
-    /// The mark to send with the next request, to get only later changes.
+    /// The cursor to send with the next request, to get only later changes.
     pub mark: EndpointCursor,
-    /// True if this is the whole list, so that services that it does not name do not exist. False if it has only changes.
+    /// True for a full snapshot, in which unlisted services do not exist. False for a delta.
     pub whole: bool,
     /// The endpoints, by service.
     pub services: BTreeMap<ServiceName, Vec<Endpoint>>,
@@ -47,12 +47,12 @@ pub struct EndpointCursor {
     pub index: u64,
 }
 
-/// A request for changes of the endpoints of some services. It names what its sender has by hashes, so any server can answer it.
+/// A long poll for changes to the endpoints of some services. It identifies the client's state by hashes, so any server can serve it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EndpointWatch {
     /// The known [`EndpointUpdate::directory`].
     pub directory: Option<Revision>,
-    /// The services to follow, each with the hash of its known endpoints.
+    /// The services to watch, each with the hash of its known endpoints.
     #[serde(deserialize_with = "bounded::map::<_, _, _, { EndpointWatch::SERVICES }>")]
     pub services: BTreeMap<ServiceName, Option<Revision>>,
     /// The longest time to wait for a change; at most five minutes.
@@ -73,7 +73,7 @@ pub struct EndpointUpdate {
     pub on_demand: bool,
     /// The hash of the two values above and of the names of all services.
     pub directory: Revision,
-    /// The names of all services; absent if the directory is the known one, or if `name_changes` leads there.
+    /// The names of all services; absent if the directory is unchanged, or if `name_changes` has the delta.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub names: Option<BTreeSet<ServiceName>>,
     /// The changes since the known directory. They are only sent if both directories are on demand.
@@ -83,7 +83,7 @@ pub struct EndpointUpdate {
     pub services: BTreeMap<ServiceName, EndpointDifference>,
 }
 
-/// The way from one set of services to another.
+/// The delta between two sets of services.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NameChanges {
     /// The services that are new.
@@ -98,23 +98,23 @@ impl NameChanges {
         Self { added: after - before, removed: before - after }
     }
 
-    /// Returns the set that it leads to from `before`.
+    /// Applies the delta to `before`.
     pub fn apply(self, before: &BTreeSet<ServiceName>) -> BTreeSet<ServiceName> {
         before.difference(&self.removed).cloned().chain(self.added).collect()
     }
 
-    /// Returns the set from which it leads to `after`.
+    /// Reverts the delta on `after`.
     pub fn revert(&self, after: &BTreeSet<ServiceName>) -> BTreeSet<ServiceName> {
         after.difference(&self.added).chain(&self.removed).cloned().collect()
     }
 }
 
-/// The way from one list of a service's endpoints to another.
+/// The delta between two lists of a service's endpoints.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EndpointDifference {
     /// The hash of the list that it starts from; absent for an empty one.
     pub from: Option<Revision>,
-    /// The hash of the list that it leads to.
+    /// The hash of the resulting list.
     pub to: Revision,
     /// The endpoints that are new or have changed.
     pub set: Vec<Endpoint>,
@@ -141,7 +141,7 @@ impl EndpointDifference {
         }
     }
 
-    /// Returns the list that it leads to; `None` if it does not start from `known`.
+    /// Applies the delta; `None` if it is not based on `known`.
     pub fn apply(self, known: Option<&Endpoints>) -> Option<Endpoints> {
         let old = match self.from {
             Some(from) => known.filter(|known| known.revision == from)?.endpoints.as_slice(),

@@ -83,7 +83,7 @@ pub struct JobAttempt {
     /// The outcome, once the attempt has ended.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub outcome: Option<AttemptOutcome>,
-    /// The exit code, if the process ended by itself.
+    /// The exit code, unless the process was killed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub exit_code: Option<i32>,
     /// The time that the process ran.
@@ -98,11 +98,11 @@ pub struct JobAttempt {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum RunCause {
-    /// The job was declared, or its declaration has changed.
+    /// The job was created, or its spec changed.
     Declared,
     /// The schedule started it.
     Schedule,
-    /// A user asked for it.
+    /// A user triggered it.
     Manual,
 }
 
@@ -110,7 +110,7 @@ pub enum RunCause {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum RunOutcome {
-    /// An attempt ended with exit code 0.
+    /// An attempt exited with code 0.
     Succeeded,
     /// The last allowed attempt failed, or the deadline has passed.
     Failed,
@@ -122,11 +122,11 @@ pub enum RunOutcome {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum AttemptOutcome {
-    /// It ended with exit code 0.
+    /// It exited with code 0.
     Succeeded,
-    /// It ended in another way.
+    /// It terminated unsuccessfully.
     Failed,
-    /// Its node was lost, or it had to make room for others.
+    /// Its node was lost, or it was preempted.
     Lost,
     /// It was stopped together with its run.
     Stopped,

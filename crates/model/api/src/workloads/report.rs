@@ -12,7 +12,7 @@ use crate::{PlanBasis, PlannedScale};
 pub struct PlanReport {
     /// The version of the response's format.
     pub schema: u32,
-    /// The changes: first those of declarations, then those of replicas.
+    /// The changes: first to declared objects, then to replicas.
     pub changes: Vec<PlannedChange>,
     /// The node that each replica would be on, by service and index.
     pub placement: BTreeMap<ServiceName, BTreeMap<ReplicaIndex, Name>>,

@@ -10,11 +10,11 @@ use crate::{RolloutState, RolloutStatus, Stale};
 pub enum RolloutPhase {
     /// It has not begun, because a service or job that the service depends on is not ready.
     Waiting,
-    /// The first replicas of the new revision have to prove themselves: the canaries, or all replicas of a blue/green rollout.
+    /// The first replicas of the new revision must become ready: the canaries, or all replicas of a blue/green rollout.
     Trial,
-    /// The first replicas have proved themselves. The rollout waits for a time to pass, or for a user to confirm.
+    /// The first replicas are ready. The rollout waits for its bake time, or for manual promotion.
     Held,
-    /// Replicas take the new revision a few at a time.
+    /// Replicas are updated a few at a time.
     #[default]
     Rolling,
     /// Discovery has switched to the new replicas. The old ones run on for a while.
@@ -25,7 +25,7 @@ pub enum RolloutPhase {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum RolloutAction {
-    /// Pause the rollout, so that it neither goes on nor goes back.
+    /// Pause the rollout, so that it neither progresses nor rolls back.
     Pause,
     /// Resume a paused rollout.
     Resume,
@@ -39,7 +39,7 @@ pub enum RolloutAction {
     Restart,
     /// Restart this replica at once.
     RestartReplica(ReplicaIndex),
-    /// Go back to this revision. All replicas must have proved themselves with it, and it must still be stored.
+    /// Roll back to this revision. It must still be stored, and all replicas must have been ready with it.
     UndoTo(Revision),
 }
 
@@ -70,7 +70,7 @@ pub struct RolloutHistory {
     pub service: ServiceName,
     /// The last rollouts, newest first. The first one is under way, or was the last.
     pub rollouts: Vec<RolloutEntry>,
-    /// The revisions that an undo can go back to, newest first.
+    /// The revisions available for a rollback, newest first.
     pub kept: Vec<Revision>,
     /// The state that an outdated response is from; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]

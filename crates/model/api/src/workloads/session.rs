@@ -12,7 +12,7 @@ use crate::Line;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 pub enum SessionRequest {
-    /// Runs a command beside the replica.
+    /// Runs a command in the replica's environment.
     Exec {
         /// The program and its arguments.
         command: Vec<String>,
@@ -69,12 +69,12 @@ pub struct WindowSize {
     pub rows: u16,
 }
 
-/// The end of a session's command.
+/// The exit status of a session's command.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SessionEnd {
-    /// The exit code; 128 + N if signal N ended the command.
+    /// The exit code; 128 + N if the command was killed by signal N.
     pub code: u8,
-    /// True if the replica has ended, and the command with it.
+    /// True if the replica exited, which also terminated the command.
     pub replica_exited: bool,
 }
 

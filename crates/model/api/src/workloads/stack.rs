@@ -19,7 +19,7 @@ pub struct Stack {
     /// The values that `var()` had. They are kept for the next push.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub variables: BTreeMap<String, String>,
-    /// True if the release in force has failed or is rolled back, so that no later rollback returns to it.
+    /// True if the current release failed or is being rolled back, so that no later rollback returns to it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub withdraws: bool,
 }
@@ -57,12 +57,12 @@ pub struct Release {
 pub struct Releases {
     /// The version of the response's format.
     pub schema: u32,
-    /// The last releases, the one in force first. Empty if there is no such stack.
+    /// The latest releases, the current one first. Empty if the stack does not exist.
     pub releases: Vec<Release>,
 }
 
 impl Releases {
-    /// Returns the release that a rollback goes to: the newest good one that declares something else than the one in force.
+    /// Returns the rollback target: the newest good release whose spec differs from the current one.
     pub fn previous(&self) -> Option<&Release> {
         let (current, earlier) = self.releases.split_first()?;
         earlier.iter().find(|release| !release.withdrawn && release.spec != current.spec)
