@@ -17,9 +17,9 @@ pub(crate) const MAX_UDP_ANSWER: u16 = 1232;
 /// The size of a UDP answer that every client accepts, in bytes.
 const MIN_UDP_ANSWER: u16 = 512;
 
-/// The largest ratio between the lengths of an answer over UDP to a stranger and of its query. It is the same as for
-/// addresses that QUIC has not validated (RFC 9000, section 8). The limit makes the server useless for amplification
-/// attacks with forged source addresses. Clients with longer answers ask again over TCP.
+/// The maximum size ratio of a UDP answer to its query for remote clients, the same as QUIC's for unvalidated addresses (RFC 9000, section
+/// 8). It makes the server useless for amplification attacks with spoofed source addresses. Clients that need a longer answer retry over
+/// TCP.
 const MAX_AMPLIFICATION: usize = 3;
 
 /// The length of an OPT record without options, in bytes.
@@ -41,7 +41,7 @@ pub(crate) enum Verdict {
     Answered,
     /// The name is outside the clusters' domain.
     Outside,
-    /// The endpoints have to be fetched first. The answer that is ready says that the server has failed.
+    /// The endpoints must be fetched first. Until then, the prepared answer is SERVFAIL.
     NotLoaded,
     /// The query must not be answered.
     Drop,
@@ -51,8 +51,7 @@ pub(crate) enum Verdict {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct QueryContext {
     pub(crate) transport: Transport,
-    /// A number that selects which of several equal records comes first. It changes with every query, so that clients
-    /// spread over all replicas.
+    /// The round-robin offset. It changes with every query, so that clients spread over all replicas.
     pub(crate) rotation: u64,
     /// True if queries for other names are forwarded.
     pub(crate) recursive: bool,
@@ -122,7 +121,7 @@ pub(crate) fn refuse(query: &[u8], rcode: Rcode, recursive: bool, out: &mut Vec<
     *out = builder.into_target();
 }
 
-/// Writes a truncated answer, which makes the client ask again over TCP.
+/// Writes a truncated answer (TC bit), which makes the client retry over TCP.
 pub(crate) fn truncated(query: &[u8], out: &mut Vec<u8>) {
     refuse(query, Rcode::NOERROR, true, out);
     if out.len() >= size_of::<HeaderSection>() {
@@ -192,7 +191,7 @@ struct Answer<'a> {
     context: QueryContext,
 }
 
-/// The error that a section has no more room.
+/// The error for a section that would exceed the message size limit.
 struct Full;
 
 impl Answer<'_> {
@@ -297,7 +296,7 @@ impl Answer<'_> {
         }
     }
 
-    /// Adds a record that says how long clients may cache that there is nothing.
+    /// Adds the SOA record that sets the TTL for negative caching.
     fn negative_answer(&self, answer: AnswerBuilder<Target>) -> AdditionalBuilder<Target> {
         let mut authority = answer.authority();
         if let (Some(apex), Some(soa)) = (joined(&[DOMAIN]), self.soa()) {

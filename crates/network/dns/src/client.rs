@@ -4,9 +4,9 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 /// The sender of a query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Client {
-    /// A program on this machine.
+    /// A process on this machine.
     Local,
-    /// Another machine, or a forged address.
+    /// Another machine, or a spoofed address.
     Remote,
 }
 

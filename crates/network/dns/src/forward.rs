@@ -17,7 +17,7 @@ use crate::resolv_conf::nameservers;
 /// The DNS resolvers for names outside the cluster. Without any, queries for such names are refused.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Forward {
-    /// These, in the order in which they are asked.
+    /// A fixed list of resolvers, tried in order.
     To(Vec<SocketAddr>),
     /// Those in a file like `/etc/resolv.conf`. Changes of the file take effect within two seconds.
     ResolvConf(PathBuf),
@@ -59,7 +59,7 @@ impl Forwarder {
         Self { forward: forward.clone(), own, resolvers, permits: Semaphore::new(Self::MAX_QUERIES) }
     }
 
-    /// Reads the resolvers again and again, for as long as it is polled. DHCP clients change them, also long after a boot.
+    /// Periodically reloads the list of resolvers. DHCP clients can change it long after boot.
     pub(crate) async fn watch_resolvers(&self) {
         if matches!(self.forward, Forward::To(_)) {
             return std::future::pending().await;
@@ -70,7 +70,7 @@ impl Forwarder {
         }
     }
 
-    /// True if there are resolvers to ask.
+    /// True if any upstream resolver is configured.
     pub(crate) fn has_resolvers(&self) -> bool {
         !self.resolvers.borrow().is_empty()
     }

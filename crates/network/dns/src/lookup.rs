@@ -2,7 +2,7 @@ use icefield_spec::{DOMAIN, Protocols, ReplicaIndex};
 
 use crate::zone::{Replica, Service, Zone};
 
-/// The meaning of a name.
+/// The result of looking up a name in the zone.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Lookup<'a> {
     /// The name is not below [`DOMAIN`].
@@ -41,7 +41,7 @@ impl Zone {
         labels.last() == Some(&DOMAIN)
     }
 
-    /// Returns the meaning of a name with these labels, which are in lower case and without the root label.
+    /// Looks up the name with these labels, which are in lower case and without the root label.
     pub(crate) fn lookup<'a>(&'a self, labels: &[&'a str]) -> Lookup<'a> {
         let Some((&DOMAIN, inner)) = labels.split_last() else { return Lookup::Outside };
         let Some((last, before)) = inner.split_last() else { return Lookup::Apex };
@@ -59,10 +59,10 @@ impl Zone {
         }
     }
 
-    /// Returns the meaning of the labels before the cluster's name; `None` if they name no known service.
+    /// Looks up the labels before the cluster's name; `None` if they match no known service.
     fn in_cluster<'a>(&'a self, labels: &[&'a str]) -> Option<Lookup<'a>> {
         let (last, before) = labels.split_last()?;
-        // Before a service, there can only be an index or a port, and no service of a namespace is called like these.
+        // Only an index or a port can precede a service name, and neither is a valid name for a namespaced service.
         if let Some((name, before)) = before.split_last()
             && !name.starts_with('_')
             && !name.bytes().all(|byte| byte.is_ascii_digit())
@@ -73,7 +73,7 @@ impl Zone {
     }
 }
 
-/// Returns the meaning of the labels before a service's name.
+/// Looks up the labels before a service's name.
 fn of_service<'a>(service: &'a Service, before: &[&'a str]) -> Lookup<'a> {
     service.was_queried.store(true, std::sync::atomic::Ordering::Relaxed);
     match before {

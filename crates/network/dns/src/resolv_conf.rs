@@ -1,6 +1,6 @@
 use std::net::{IpAddr, SocketAddr};
 
-/// Returns the resolvers in a text like `/etc/resolv.conf`. Like the C library, it uses three at most.
+/// Parses the name servers of a `resolv.conf`. Like libc, it uses at most three.
 pub(crate) fn nameservers(text: &str) -> Vec<SocketAddr> {
     let address = |line: &str| {
         let mut words = line.split_whitespace();

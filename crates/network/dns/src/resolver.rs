@@ -11,7 +11,7 @@ use crate::client::Client;
 use crate::forward::{Forward, Forwarder};
 use crate::zone::Zone;
 
-/// The numbers of queries that a server has got.
+/// The query counters of a server.
 #[derive(Debug, Default)]
 pub struct QueryCounts([AtomicU64; 3]);
 
@@ -28,13 +28,13 @@ pub(crate) struct Resolver {
     zone: Arc<RwLock<Zone>>,
     pub(crate) forwarder: Forwarder,
     rotation: AtomicU64,
-    /// The places of the queries that wait for endpoints.
+    /// Limits the number of queries that wait for endpoints.
     waiting: tokio::sync::Semaphore,
     pub(crate) counts: Arc<QueryCounts>,
 }
 
 impl Resolver {
-    /// Creates the resolver of a server at `address`. `seed` determines which of several equal records comes first at the start.
+    /// Creates the resolver of a server at `address`. `seed` is the initial round-robin offset.
     pub(crate) fn new(zone: Arc<RwLock<Zone>>, forward: &Forward, address: SocketAddr, seed: u64) -> Self {
         Self {
             zone,
@@ -87,7 +87,8 @@ impl Resolver {
         verdict
     }
 
-    /// Has the endpoints for a query fetched, and answers it. If that takes too long, or too many queries wait, `out` keeps its failure.
+    /// Triggers a fetch of the endpoints, then answers the query. On a timeout, or if too many queries are waiting, `out` keeps its
+    /// SERVFAIL.
     pub(crate) async fn answer_when_loaded(
         &self,
         query: &[u8],
@@ -95,7 +96,7 @@ impl Resolver {
         client: Client,
         out: &mut Vec<u8>,
     ) {
-        /// The longest wait. Clients repeat a query after five seconds.
+        /// Shorter than the five seconds after which clients retry.
         const QUERY_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(3);
         let (cache_miss, loaded) = {
             let zone = self.zone.read();

@@ -18,7 +18,7 @@ use crate::zone::Zone;
 /// The reason why a DNS server cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum DnsError {
-    /// The address stands for all addresses of the machine, so the server would answer everyone who can reach it.
+    /// The address is a wildcard, so the server would answer everyone who can reach the machine.
     #[error("invalid DNS listen address {0}: must not be a wildcard, because DNS is for this node only; use its own address or 127.0.0.1")]
     Unspecified(SocketAddr),
     /// The server cannot listen on the address.
@@ -44,8 +44,8 @@ pub struct DnsServer {
 }
 
 impl DnsServer {
-    /// Starts a server on `address` that answers from the current state of `zone`. With port 0, it uses a free port.
-    /// `seed` determines which of several equal records comes first at the start.
+    /// Starts a server on `address` that answers from the current state of `zone`. Port 0 picks a free port. `seed` is the initial
+    /// round-robin offset.
     ///
     /// # Errors
     /// Fails if the server cannot listen on `address` over both UDP and TCP, or if `address` stands for all addresses
@@ -82,7 +82,7 @@ impl DnsServer {
         Ok(Self { address, queries, stop: Some(stop), thread: Some(thread) })
     }
 
-    /// Returns the numbers of its queries, which go on counting.
+    /// Returns the live query counters.
     pub fn queries(&self) -> Arc<QueryCounts> {
         Arc::clone(&self.queries)
     }
@@ -125,7 +125,7 @@ fn bind(address: SocketAddr) -> io::Result<(std::net::UdpSocket, std::net::TcpLi
 }
 
 async fn serve_udp(socket: Arc<UdpSocket>, resolver: Arc<Resolver>) {
-    /// The largest number of packets in a row. Then TCP connections and forwarded queries get their turn.
+    /// The maximum number of packets to handle before yielding to TCP connections and forwarded queries.
     const MAX_BATCH: usize = 64;
     /// The longest query that is read, in bytes. Longer ones are truncated, and then refused as malformed.
     const MAX_MESSAGE: usize = 4_096;

@@ -17,10 +17,10 @@ const MAX_CONNECTIONS: usize = 64;
 /// The largest number of open connections from other machines. Further ones are closed immediately.
 const MAX_REMOTE_CONNECTIONS: usize = 32;
 
-/// The time that a client has to send its next query, and to receive an answer.
+/// The timeout for reading the next query, and for writing an answer.
 const IO_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The pause after a connection could not be accepted.
+/// The delay after a failed `accept`.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Answers queries over TCP.

@@ -7,7 +7,7 @@ use icefield_plan::Endpoint;
 use icefield_spec::{Name, Protocols, ReplicaIndex, ServiceName};
 use tokio::sync::Notify;
 
-/// The time that clients may cache an answer, in seconds. It also applies to answers that a name does not exist.
+/// The TTL of all answers in seconds, including negative ones.
 pub const TTL: u32 = 1;
 
 /// The known services of a cluster, with the addresses of their replicas.
@@ -17,7 +17,7 @@ pub struct Zone {
     /// The zone's serial number, which increases with every change.
     pub(crate) serial: u32,
     services: HashMap<ServiceName, Service>,
-    /// The full names of the services of namespaces, by their part without the namespace.
+    /// The qualified names of namespaced services, by unqualified name.
     namespaced: HashMap<String, Vec<ServiceName>>,
     /// The number of services of each namespace that has any.
     namespaces: HashMap<String, usize>,
@@ -46,7 +46,7 @@ pub(crate) struct Service {
     named: Vec<Endpoint>,
     /// True if only its name is known; see [`Zone::list`].
     pub(crate) is_only_listed: bool,
-    /// True if a query has asked for it since the last [`Zone::take_queried`].
+    /// True if it was queried since the last [`Zone::take_queried`].
     pub(crate) was_queried: AtomicBool,
 }
 
@@ -122,8 +122,7 @@ impl Zone {
         self.serial = self.serial.wrapping_add(1);
     }
 
-    /// Sets a service whose endpoints are fetched only when they are needed. A query for it notifies [`Self::cache_miss`], and waits a
-    /// moment for [`Self::set`].
+    /// Adds a service whose endpoints are loaded lazily. A query for it notifies [`Self::cache_miss`], and waits briefly for [`Self::set`].
     pub fn list(&mut self, service: &ServiceName) {
         self.set(service, &[]);
         self.services.get_mut(service).into_iter().for_each(|entry| entry.is_only_listed = true);
@@ -134,7 +133,7 @@ impl Zone {
         Arc::clone(&self.cache_miss)
     }
 
-    /// Returns the services that queries have asked for since the last call.
+    /// Returns the services that were queried since the last call.
     pub fn take_queried(&self) -> Vec<ServiceName> {
         let asked = self.services.iter().filter(|(_, service)| service.was_queried.swap(false, Ordering::Relaxed));
         asked.map(|(name, _)| name.clone()).collect()

@@ -1,4 +1,4 @@
-//! The access log. A slow reader of it loses lines, and holds up no request.
+//! The access log. If its reader is slow, lines are dropped rather than blocking requests.
 
 use std::fmt::{self, Write as _};
 use std::io::{self, Write};
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// The most text that waits to be written, in bytes.
+/// The size of the write buffer, in bytes.
 const CAPACITY: usize = 2 << 20;
 
 #[derive(Clone)]
@@ -48,7 +48,7 @@ impl AccessLog {
     pub(crate) fn flush(&self) {
         let mut output = self.output.lock();
         let LogBuffer { text, lost } = std::mem::take(&mut *self.waiting.lock());
-        // There is no other place to tell of a failure.
+        // There is nowhere else to report a failure.
         let _ = output.write_all(text.as_bytes()).and_then(|()| output.flush());
         if lost > 0 {
             tracing::warn!("dropped {lost} access log lines");

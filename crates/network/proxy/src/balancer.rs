@@ -1,4 +1,4 @@
-//! The choice of a replica for a request or a connection.
+//! Load balancing: picks a replica for each request or connection.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -13,16 +13,16 @@ use crate::replica::{Load, Replica};
 
 /// The most replicas that one request or connection tries.
 pub(crate) const MAX_ATTEMPTS: usize = 3;
-/// The most by which latency shifts the load between two replicas. A few slow requests must not drive all others to one replica.
+/// The maximum factor by which latency skews the load between two replicas. A few slow requests must not send all traffic to one replica.
 const MAX_LATENCY_BIAS: f32 = 8.0;
-/// The load from which a replica is compared with those of other zones, whatever its latency is.
+/// The number of in-flight requests at which traffic may spill over to other zones, regardless of latency.
 const BUSY_LOAD: u32 = 16;
 
 thread_local! {
     static RANDOM: RefCell<SmallRng> = RefCell::new(SmallRng::from_entropy());
 }
 
-/// The healthy replicas that a route or an address of the mesh leads to.
+/// Balances traffic over the healthy replicas behind a route or mesh address.
 #[derive(Clone, Default)]
 pub(crate) struct Balancer {
     /// The groups, each with its share of the traffic.
@@ -32,7 +32,7 @@ pub(crate) struct Balancer {
 /// The replicas of one service that have the same weight.
 #[derive(Default)]
 struct Group {
-    /// Those in the proxy's own zone, or on its own node if that is preferred.
+    /// The replicas in the proxy's zone, or on its node if node-local routing is preferred.
     near: Vec<Arc<Replica>>,
     far: Vec<Arc<Replica>>,
 }
@@ -58,7 +58,7 @@ impl Balancer {
         Self { groups: groups.into_iter().map(|(weight, group)| (share(weight, &group), Arc::new(group))).collect() }
     }
 
-    /// Creates the balancer of one service in which the replicas at `node` take the place of the own zone, if there are any.
+    /// Creates a balancer that prefers the replicas on `node`, if there are any, instead of those in the local zone.
     pub(crate) fn preferring(node: Option<IpAddr>, mut candidates: Vec<Candidate>) -> Self {
         let is_there = |candidate: &Candidate| Some(candidate.replica.address.ip()) == node;
         if candidates.iter().any(is_there) {
@@ -67,7 +67,7 @@ impl Balancer {
         Self::of(candidates)
     }
 
-    /// Joins the balancers of services, each with its weight.
+    /// Combines the balancers of several services into a weighted traffic split.
     pub(crate) fn weighted(services: impl IntoIterator<Item = (u16, Self)>) -> Self {
         let scaled = |(weight, own): (u16, Self)| {
             own.groups.into_iter().map(move |(share, group)| (share * f32::from(weight), group))
@@ -96,7 +96,7 @@ impl Balancer {
         let mut chosen = None;
         for (share, group) in &self.groups {
             let Some(replica) = group.pick(random, now, admits) else { continue };
-            // Each group replaces the choice so far with the chance that leaves all with their shares.
+            // Weighted reservoir sampling: each group replaces the current pick with a probability proportional to its share.
             total += share;
             if chosen.is_none() || random.gen_range(0.0..1.0) * total < *share {
                 chosen = Some(replica);
@@ -105,8 +105,8 @@ impl Balancer {
         chosen
     }
 
-    /// Records a failed request. An outlier is ejected, unless that would leave fewer than half of the replicas: then the fault is
-    /// hardly its own, and the rest could not carry the load.
+    /// Records a failed request for outlier detection. An outlier is ejected unless that would leave fewer than half of the replicas: then
+    /// the cause is probably elsewhere, and the rest could not carry the load.
     pub(crate) fn add_failure(&self, replica: &Replica, latency: Duration, now: Instant) {
         let is_outlier = replica.stats.lock().add_failure(latency, now);
         if is_outlier && self.replicas().filter(|other| other.is_ejected()).count() < self.replicas().count() / 2 {
@@ -122,7 +122,7 @@ impl Group {
         self.near.iter().chain(&self.far)
     }
 
-    /// Picks a replica of the own zone, unless that is about to be overloaded and another zone does better.
+    /// Picks a replica in the local zone, unless that zone is close to overload and another one performs better.
     fn pick(&self, random: &mut SmallRng, now: Instant, admits: Filter<'_>) -> Option<&Arc<Replica>> {
         let Some(near) = best_of_two(&self.near, random, now, admits) else {
             return best_of_two(&self.far, random, now, admits);
@@ -134,7 +134,7 @@ impl Group {
     }
 }
 
-/// Returns the cheaper of two random replicas (Mitzenmacher, 2001).
+/// Returns the cheaper of two random replicas ("power of two choices", Mitzenmacher, 2001).
 fn best_of_two<'r>(
     replicas: &'r [Arc<Replica>],
     random: &mut SmallRng,
@@ -160,7 +160,7 @@ fn cheaper<'r>(
 ) -> &'r Arc<Replica> {
     let [own, others] = [one, other].map(|replica| {
         let stats = replica.stats.lock();
-        // A new replica competes on equal terms in a rising part of the comparisons, and otherwise wins only against a busy one.
+        // Slow start: a new replica competes normally in a growing fraction of comparisons, and otherwise wins only against a busy one.
         let is_cold = random.gen_range(0.0..1.0) >= stats.slow_start_factor(now);
         (stats.latency(now), (replica.load() + 1) as f32, is_cold)
     });

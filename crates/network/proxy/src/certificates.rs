@@ -1,4 +1,4 @@
-//! The certificates of a gateway, and the choice of one for a handshake.
+//! The TLS certificates of a gateway, selected by SNI.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io::Write as _;
@@ -21,15 +21,15 @@ use crate::table::CurrentTable;
 
 /// The protocol of TLS-ALPN-01 (RFC 8737).
 pub(crate) const ACME_PROTOCOL: &[u8] = b"acme-tls/1";
-/// The file in the working directory with the self-signed certificate. A browser that has accepted it need not ask after each start.
+/// The file in the working directory that persists the self-signed certificate, so that a browser exception survives restarts.
 const SELF_SIGNED: &str = "self-signed.pem";
 
-/// The certificates of one configuration, and its responses to challenges.
+/// The certificates and ACME challenge responses of one configuration.
 #[derive(Default)]
 pub(crate) struct Certificates {
     /// The certificates by host name, a wildcard's without its `*`.
     by_name: HashMap<String, Arc<Certificate>>,
-    /// The first valid certificate, for clients that name no host.
+    /// The first valid certificate, for clients that send no SNI.
     first: Option<Arc<CertifiedKey>>,
     /// The certificate for all other names.
     self_signed: Option<Arc<CertifiedKey>>,
@@ -44,7 +44,7 @@ struct Certificate {
 }
 
 impl Certificates {
-    /// Reads the certificates of `config`, and logs those that are of no use.
+    /// Loads the certificates of `config`, and logs unusable ones.
     pub(crate) fn of(config: &ProxyConfig) -> Self {
         let mut all = Self { http_challenges: config.issued.http.clone(), ..Self::default() };
         let Some(tls) = &config.gateway.tls else { return all };
@@ -119,7 +119,7 @@ fn challenge(host: &str, digest: &[u8; 32]) -> Option<Arc<CertifiedKey>> {
     Some(Arc::new(CertifiedKey::new(chain, signer)))
 }
 
-/// Returns the TLS of a gateway, which takes its certificates from the current table.
+/// Returns the gateway's TLS acceptor, which takes its certificates from the current table.
 pub(crate) fn acceptor(table: CurrentTable) -> Result<TlsAcceptor, rustls::Error> {
     let builder = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()));
     let builder = builder.with_safe_default_protocol_versions()?.with_no_client_auth();

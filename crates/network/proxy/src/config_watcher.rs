@@ -1,4 +1,4 @@
-//! The thread that reads the proxy's files whenever they change, and makes a new table of them.
+//! The thread that watches the proxy's config files and rebuilds the routing table when they change.
 
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::MetadataExt as _;
@@ -19,10 +19,10 @@ use crate::limits::RateLimiter;
 use crate::mesh::{Identities, MeshTable};
 use crate::table::{CurrentTable, Table};
 
-/// The time after which the table is made again in any case, with fresh addresses for the nodes that have host names.
+/// The interval at which the table is rebuilt regardless, to re-resolve the host names of nodes.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The facts about a file that change whenever the agent replaces it.
+/// File metadata that changes whenever the agent replaces the file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct FileStamp(u64, i64, i64, u64);
 
@@ -33,7 +33,7 @@ impl FileStamp {
     }
 }
 
-/// Reads the configuration. The error has nothing of its content, which holds secrets.
+/// Reads the configuration. Errors omit its content, which holds secrets.
 pub(crate) fn read_config(path: &Path) -> io::Result<ProxyConfig> {
     let failed = |cause: &dyn std::fmt::Display| io::Error::other(format!("cannot read {}: {cause}", path.display()));
     serde_json::from_slice(&fs::read(path).map_err(|error| failed(&error))?)
@@ -53,7 +53,7 @@ pub(crate) struct ConfigWatcher {
 }
 
 impl ConfigWatcher {
-    /// Reads the files, and starts the thread that follows them.
+    /// Loads the files, and starts the thread that watches them.
     pub(crate) fn start(files: &ProxyFiles, runtime: Handle) -> io::Result<CurrentTable> {
         let events = inotify::init(inotify::CreateFlags::CLOEXEC | inotify::CreateFlags::NONBLOCK).ok();
         let events = events.filter(|events| watch(events, files));
@@ -126,7 +126,7 @@ impl ConfigWatcher {
     }
 }
 
-/// Asks for events about the files. Returns false if they must be polled instead.
+/// Adds inotify watches for the files. Returns false if they must be polled instead.
 fn watch(events: &OwnedFd, files: &ProxyFiles) -> bool {
     let watch = |directory: &Path| inotify::add_watch(events, directory, inotify::WatchFlags::MOVED_TO).is_ok();
     files.config.parent().is_some_and(watch) && watch(&files.endpoints)
@@ -141,7 +141,7 @@ fn wait_for_change(events: Option<&OwnedFd>) -> bool {
     if poll(&mut [PollFd::new(events, PollFlags::IN)], Some(&Timespec { tv_sec: 1, tv_nsec: 0 })) == Ok(0) {
         return false;
     }
-    // Changes come in bursts, and one table is enough for all of them.
+    // Debounce: changes come in bursts, and one rebuild covers them all.
     std::thread::sleep(Duration::from_millis(5));
     while rustix::io::read(events, &mut [0_u8; 4_096]).is_ok_and(|length| length > 0) {}
     true

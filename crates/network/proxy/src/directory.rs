@@ -1,4 +1,4 @@
-//! The replicas of the services that a proxy leads to. They outlast a table, with their connections and their records.
+//! The registry of upstream replicas. They outlive a routing table, so they keep their connections and statistics across reloads.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::fs;
@@ -13,7 +13,7 @@ use serde::Deserialize;
 use crate::balancer::{Balancer, Candidate};
 use crate::replica::Replica;
 
-/// An entry of a file of endpoints.
+/// An entry in an endpoints file.
 #[derive(Deserialize)]
 struct Endpoint {
     index: ReplicaIndex,
@@ -29,13 +29,13 @@ type Key = (SocketAddr, Option<ServiceName>);
 #[derive(Default)]
 pub(crate) struct ReplicaRegistry {
     endpoints: HashMap<ServiceName, Arc<[Endpoint]>>,
-    /// The services that had endpoints in the last table. Only beside those is a replica new.
+    /// The services that had endpoints in the previous table. Slow start applies only to replicas that are added to these.
     established: BTreeSet<ServiceName>,
     zone: Option<String>,
     /// The addresses of nodes by their host names.
     hosts: HashMap<String, Option<IpAddr>>,
     replicas: HashMap<Key, Arc<Replica>>,
-    /// The replicas of the last table that the next one has not taken over so far.
+    /// The replicas of the previous table that the next one has not reused yet.
     former: HashMap<Key, Arc<Replica>>,
     /// The balancers for the next table, which its routes share.
     balancers: HashMap<(ServiceName, Option<Name>), Balancer>,
@@ -49,7 +49,7 @@ impl ReplicaRegistry {
             self.endpoints.iter().filter(|(_, all)| !all.is_empty()).map(|(name, _)| name.clone()).collect();
         for &service in services {
             let path = directory.join(format!("{}.json", ServiceRef::from(service.clone()).file_name()));
-            // The agent deletes the file of a service a moment before the routes to it go, so the last list stays.
+            // The agent deletes a service's file just before it removes the routes, so keep the last known list.
             if let Some(endpoints) = fs::read(path).ok().and_then(|json| serde_json::from_slice(&json).ok()) {
                 self.endpoints.insert(service.clone(), endpoints);
             }
@@ -58,7 +58,7 @@ impl ReplicaRegistry {
         self.former = std::mem::take(&mut self.replicas);
     }
 
-    /// Ends a table. Returns the replicas that are no longer listed.
+    /// Finishes a table. Returns the replicas that are no longer listed.
     pub(crate) fn finish(&mut self) -> impl Iterator<Item = Arc<Replica>> + use<> {
         self.balancers.clear();
         std::mem::take(&mut self.former).into_values()
@@ -111,7 +111,7 @@ impl ReplicaRegistry {
         host.parse().ok().or_else(|| *self.hosts.entry(host.into()).or_insert_with(|| look_up(host)))
     }
 
-    /// Looks up the host names again.
+    /// Re-resolves the host names.
     pub(crate) fn refresh_hosts(&mut self) {
         self.hosts.iter_mut().for_each(|(name, address)| *address = look_up(name).or(*address));
     }

@@ -1,8 +1,8 @@
 //! The channel between the supervisor and a worker, which is the worker's standard input.
 //!
-//! The supervisor sends each listening socket with its name, and then a message without a socket. The worker answers when it serves,
-//! and then once a second. Closing the channel tells the worker to stop accepting, and to end with its last connection. Workers of later releases
-//! must keep to this, because a running supervisor starts them.
+//! The supervisor sends each listening socket with its name, and then a message without a socket. The worker replies once it is serving,
+//! and then sends a heartbeat every second. Closing the channel tells the worker to drain: it stops accepting, and exits after its last
+//! connection. This protocol must stay compatible, because a running supervisor starts workers of later releases.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -17,7 +17,7 @@ use rustix::net::{
 
 use crate::listener::Listener;
 
-/// The longest time that a worker may take to start.
+/// The startup timeout of a worker.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Returns the supervisor's and the worker's end of a new channel.
@@ -69,19 +69,19 @@ pub(crate) fn signal(channel: impl AsFd) -> io::Result<()> {
     Ok(())
 }
 
-/// Closes the supervisor's half of the channel. The worker's signs of life still arrive.
+/// Tells the worker to drain by closing the supervisor's half of the channel. Heartbeats still arrive.
 pub(crate) fn request_drain(channel: impl AsFd) {
     // The worker may have ended already.
     let _ = rustix::net::shutdown(channel, rustix::net::Shutdown::Write);
 }
 
-/// Tells the supervisor that the worker still runs its tasks.
+/// Sends the supervisor a heartbeat, which shows that the worker's runtime is making progress.
 pub(crate) fn send_heartbeat(channel: impl AsFd) {
     // A supervisor that is gone or reads nothing does not need it.
     let _ = rustix::net::send(&channel, b".", SendFlags::NOSIGNAL | SendFlags::DONTWAIT);
 }
 
-/// True if the worker has sent a [`send_heartbeat`] since the last call.
+/// True if the worker has sent a heartbeat since the last call.
 pub(crate) fn has_heartbeat(channel: impl AsFd) -> bool {
     let next =
         || rustix::net::recv(&channel, &mut [0_u8; 1], RecvFlags::DONTWAIT).ok().filter(|(length, _)| *length > 0);

@@ -1,10 +1,11 @@
-//! The proxy of a gateway, or of the mesh.
+//! The reverse proxy behind gateways (ingress) and the service mesh.
 //!
 //! It is two processes. The supervisor ([`supervise`]) holds the listening sockets and does nothing else, so they stay open while the
 //! worker ([`work`]) is replaced after a crash or an upgrade. The worker serves the traffic.
 //!
-//! The proxy knows neither the agent nor the servers. It follows files: an [`icefield_spec::ProxyConfig`], and the endpoints of each
-//! service. `config_watcher` turns them into an immutable `Table`, and each request uses the table that was current when it arrived.
+//! The proxy knows neither the agent nor the servers. It watches files: an [`icefield_spec::ProxyConfig`], and the endpoints of each
+//! service. `config_watcher` builds an immutable routing `Table` from them, and each request uses the table that was current when it
+//! arrived.
 //!
 //! # Invariants
 //!
@@ -15,8 +16,8 @@
 //!
 //! # Words
 //!
-//! - **gateway**: a daemon that leads traffic from outside to services, by its *routes*. Its program is the *proxy*.
-//! - **mesh**: the proxies on all nodes that carry the connections between services, in *tunnels* with a certificate at both ends.
+//! - **gateway**: the ingress, a daemon that forwards external traffic to services according to its *routes*. It runs the *proxy*.
+//! - **mesh**: the per-node proxies that carry connections between services in mTLS *tunnels*.
 
 mod access_log;
 mod balancer;
@@ -46,7 +47,7 @@ pub use listener::{InvalidPort, ListeningPort};
 pub use supervisor::supervise;
 pub use worker::work;
 
-/// The files that a proxy follows.
+/// The files that a proxy watches.
 #[derive(Debug, Clone)]
 pub struct ProxyFiles {
     /// The file with the [`icefield_spec::ProxyConfig`].

@@ -1,4 +1,4 @@
-//! Limits for each client: of what it has open, and of its rate.
+//! Per-client concurrency limits and rate limits.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use icefield_spec::{Gateway, RateLimit};
 use parking_lot::Mutex;
 
-/// Returns the address that stands for a client. With IPv6, each one has a whole /64.
+/// Returns the key under which a client is counted: its address, or its /64 prefix for IPv6.
 pub(crate) fn client_key(address: IpAddr) -> IpAddr {
     match address {
         IpAddr::V4(_) => address,
@@ -17,7 +17,7 @@ pub(crate) fn client_key(address: IpAddr) -> IpAddr {
     }
 }
 
-/// A count of open things, in all and by client.
+/// Counts open connections, streams or sessions, in total and per client.
 #[derive(Default)]
 pub(crate) struct Slots(Arc<Mutex<Counts>>);
 
@@ -27,7 +27,7 @@ struct Counts {
     by_client: HashMap<IpAddr, u32>,
 }
 
-/// One open thing. Dropping it makes room for another one.
+/// A permit for one connection, stream or session. Dropping it releases the permit.
 pub(crate) struct Slot {
     counts: Arc<Mutex<Counts>>,
     /// The address that it was taken for.
@@ -37,12 +37,12 @@ pub(crate) struct Slot {
 }
 
 impl Slots {
-    /// Takes one of [`Gateway::connections`], unless all are taken or the client has its quarter. A trusted proxy may have all.
+    /// Acquires one of [`Gateway::connections`] slots. A client may hold a quarter of them, and a trusted proxy all.
     pub(crate) fn take(&self, address: IpAddr, gateway: &Gateway) -> Option<Slot> {
         self.take_with_share(address, gateway, 4)
     }
 
-    /// Takes one like [`Self::take`], for a client that may have one of `parts` equal parts.
+    /// Like [`Self::take`], but a client may hold `1 / parts` of the slots.
     pub(crate) fn take_with_share(&self, address: IpAddr, gateway: &Gateway, parts: u32) -> Option<Slot> {
         let is_proxy = gateway.trusted_proxies.iter().any(|range| range.contains(&address));
         let mut counts = self.0.lock();
@@ -77,16 +77,16 @@ impl Drop for Slot {
 /// The rate limits of all routes, by the generic cell rate algorithm (ITU-T I.371).
 #[derive(Default)]
 pub(crate) struct RateLimiter {
-    /// The time at which each client has its whole allowance again, by a hash of the route and by client.
+    /// The time at which each bucket is full again, by route hash and client.
     restored: Mutex<HashMap<(u64, IpAddr), Instant>>,
 }
 
 impl RateLimiter {
-    /// The most pairs of a route and a client that are remembered. Others are not limited: refusing them would let somebody with many
-    /// addresses shut everybody out.
+    /// The maximum number of tracked (route, client) pairs. Beyond it the limiter fails open, or an attacker with many addresses could lock
+    /// everyone out.
     const CAPACITY: usize = 200_000;
 
-    /// Counts a request. Returns the time to wait if it is one too many.
+    /// Counts a request. If it exceeds the limit, returns the time until the client may retry.
     pub(crate) fn count(&self, route: u64, limit: RateLimit, address: IpAddr, now: Instant) -> Result<(), Duration> {
         let mut restored = self.restored.lock();
         let key = (route, client_key(address));
@@ -102,7 +102,7 @@ impl RateLimiter {
         Ok(())
     }
 
-    /// Forgets the clients that have their whole allowance.
+    /// Drops the entries of clients whose bucket is full.
     pub(crate) fn sweep(&self, now: Instant) {
         self.restored.lock().retain(|_, restored| *restored > now);
     }

@@ -8,7 +8,7 @@ use std::str::FromStr;
 use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, sockopt};
 
-/// The most connections that wait to be accepted, for example while a worker starts.
+/// The listen backlog, which holds connections while a worker starts, for example.
 pub(crate) const BACKLOG: u16 = 4_096;
 
 /// A port of a proxy, written like `https=443/tcp`.
@@ -41,7 +41,7 @@ impl FromStr for ListeningPort {
 }
 
 impl ListeningPort {
-    /// Listens on one address, or on all of the machine.
+    /// Listens on `address`, or on the wildcard address.
     pub(crate) fn bind(&self, address: Option<IpAddr>) -> io::Result<Listener> {
         let socket = match self.socket(address.unwrap_or(Ipv6Addr::UNSPECIFIED.into()), false) {
             Err(Errno::AFNOSUPPORT) if address.is_none() => self.socket(Ipv4Addr::UNSPECIFIED.into(), false),
@@ -52,8 +52,8 @@ impl ListeningPort {
         Ok(Listener { name: self.name.clone(), socket })
     }
 
-    /// Listens for TCP at an address that the next worker can listen at, too, before this one has ended. Once the next worker
-    /// listens, it gets all new connections.
+    /// Listens for TCP with `SO_REUSEPORT`, so that the next worker can bind the address before this one exits. From then on, the next
+    /// worker gets all new connections.
     pub(crate) fn shared(address: SocketAddr) -> Result<OwnedFd, Errno> {
         let socket = Self { name: String::new(), number: address.port(), is_udp: false }.socket(address.ip(), true)?;
         prefer_second(&socket);
@@ -101,7 +101,7 @@ fn prefer_second(socket: &OwnedFd) {
     }
 }
 
-/// Makes a TCP socket send at once, and end within a minute if its peer is gone or reads nothing.
+/// Sets `TCP_NODELAY`, and timeouts that close the connection within a minute if the peer is gone or stops reading.
 pub(crate) fn tune(socket: impl std::os::fd::AsFd) -> Result<(), Errno> {
     let pause = std::time::Duration::from_secs(15);
     sockopt::set_tcp_nodelay(&socket, true)?;

@@ -1,7 +1,7 @@
-//! Keeps strangers from filling a gateway's memory.
+//! Load shedding: keeps untrusted clients from exhausting a gateway's memory.
 //!
-//! Each connection is bounded, but a client decides how near it comes to its bound: by unfinished handshakes and heads, or by answers that
-//! it does not read. So the worker watches its own memory. Before the kernel would end it, the clients that hold most lose their connections.
+//! Memory per connection is bounded, but a client can push it to the bound with unfinished handshakes and heads, or unread responses. So
+//! the worker monitors its memory, and disconnects the clients that use the most before it is OOM-killed.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -17,14 +17,14 @@ use tokio::task::AbortHandle;
 use crate::limits::client_key;
 use crate::worker::Proxy;
 
-/// The time between two looks at the memory.
+/// The interval at which memory usage is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The bytes that an unfinished handshake or head can take. All that a client holds is counted in these units.
 const UNIT_BYTES: u64 = 80 << 10;
-/// The units of a response that is not read.
+/// The cost of an unread response, in units.
 const UNREAD_RESPONSE_UNITS: u32 = 4;
 
-/// The tasks that serve the connections of a gateway, each with its client and its number of unread answers.
+/// The connection tasks of a gateway, each with its client and its number of unread responses.
 #[derive(Default)]
 pub(crate) struct ClientTasks(Mutex<Vec<(IpAddr, Arc<AtomicU32>, AbortHandle)>>);
 
@@ -66,7 +66,7 @@ pub(crate) fn shed(proxy: &Proxy, tasks: &ClientTasks, limit: Bytes) {
     }
 }
 
-/// Returns the clients that hold most, until they hold a third of all together; none if all hold less than `harmless`.
+/// Returns the top clients that together hold a third of the total; none if the total is below `harmless`.
 fn top_consumers(held: HashMap<IpAddr, u64>, harmless: u64) -> HashSet<IpAddr> {
     let all = held.values().sum::<u64>();
     let mut clients = Vec::from_iter(held);
@@ -80,7 +80,7 @@ fn top_consumers(held: HashMap<IpAddr, u64>, harmless: u64) -> HashSet<IpAddr> {
     clients.into_iter().take_while(|(_, units)| is_needed(*units)).map(|(client, _)| client).collect()
 }
 
-/// Returns the bytes of this process that are not pages of files.
+/// Returns the anonymous memory of this process, in bytes.
 fn anonymous_memory() -> Option<u64> {
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     Some(status.split_once("RssAnon:")?.1.split_whitespace().next()?.parse::<u64>().ok()? << 10)

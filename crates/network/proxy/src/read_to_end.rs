@@ -6,7 +6,7 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// A stream that reports an error of writing only once all is read. A replica may refuse an upload, and close without reading it.
+/// A stream that defers a write error until EOF. A replica may reject an upload, and close without reading it.
 pub(crate) struct ReadToEnd<S> {
     stream: S,
     /// The error of a write. All later bytes are dropped.
@@ -23,7 +23,7 @@ impl<S: Unpin> ReadToEnd<S> {
         self.failure.is_some()
     }
 
-    /// Takes a step of writing; returns `dropped` if that or an earlier one fails.
+    /// Runs one write operation; returns `dropped` if it or an earlier one failed.
     fn write<T>(&mut self, dropped: T, step: impl FnOnce(Pin<&mut S>) -> Poll<io::Result<T>>) -> Poll<io::Result<T>> {
         if self.failure.is_none() {
             match ready!(step(Pin::new(&mut self.stream))) {

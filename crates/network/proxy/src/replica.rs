@@ -16,7 +16,7 @@ use crate::http::{Pool};
 use crate::{listener};
 use crate::stats::{ReplicaStats};
 
-/// The longest wait for a connection. It has room for one repeated SYN.
+/// The connect timeout. It allows for one SYN retransmission.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 pub(crate) struct Replica {
@@ -24,22 +24,22 @@ pub(crate) struct Replica {
     /// Its service, if it is reached through the mesh's proxy on its node.
     pub(crate) tunnel: Option<ServiceName>,
     pub(crate) pool: Pool,
-    /// The room for tunnels that are being opened. The other proxy takes only so many at once.
+    /// Limits concurrent tunnel handshakes, because the remote proxy limits them too.
     pub(crate) handshakes: Semaphore,
     pub(crate) stats: Mutex<ReplicaStats>,
     /// The number of [`Load`]s.
     load: AtomicU32,
-    /// A copy of what `stats` says, which needs no lock.
+    /// A lock-free copy of the ejection state in `stats`.
     is_ejected: AtomicBool,
     /// Set once its machine is known to be gone.
     pub(crate) vanished: SetOnce<()>,
 }
 
-/// A request or a connection that a replica has to do with.
+/// A guard that counts one in-flight request or connection of a replica.
 pub(crate) struct Load(pub(crate) Arc<Replica>);
 
 impl Replica {
-    /// Creates a replica. One that `is_new` starts slowly.
+    /// Creates a replica. If it `is_new`, it gets a slow start.
     pub(crate) fn new(address: SocketAddr, tunnel: Option<ServiceName>, is_new: bool) -> Self {
         let (pool, load, is_ejected, vanished) = Default::default();
         Self {
@@ -75,7 +75,7 @@ impl Replica {
         Ok(socket)
     }
 
-    /// Makes balancers avoid the replica for a while.
+    /// Temporarily removes the replica from load balancing.
     pub(crate) fn eject(&self, reason: &dyn std::fmt::Display) {
         let mut stats = self.stats.lock();
         self.is_ejected.store(true, Relaxed);
@@ -94,7 +94,7 @@ impl Replica {
         self.pool.sweep(now);
     }
 
-    /// Finds out if a replica that is no longer listed finishes its requests, or its machine is gone. TCP would take a minute to tell.
+    /// Probes a delisted replica to find out whether it is draining or its machine is down. TCP would take a minute to notice.
     pub(crate) async fn check_departure(self: Arc<Self>) {
         let answer = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(self.next_hop())).await;
         let is_there =

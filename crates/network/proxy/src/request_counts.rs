@@ -1,4 +1,4 @@
-//! Counts the requests that a gateway routes to each service, and tells its agent by a file.
+//! Counts the requests that a gateway routes to each service, and reports them to the agent through a file.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 /// The time between two reports.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// They outlast the tables of routes.
+/// Global, so that the counters survive routing table reloads.
 static COUNTERS: Mutex<BTreeMap<ServiceName, Arc<RequestCounter>>> = Mutex::new(BTreeMap::new());
 
 /// The requests for one service since this worker started.

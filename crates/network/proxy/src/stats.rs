@@ -1,10 +1,10 @@
-//! The recent behaviour of one replica: its latency, its failures, and the retries that it may still cause.
+//! Per-replica statistics: latency, failures and the retry budget.
 
 use std::time::{Duration, Instant};
 
 /// The time in seconds after which a peak of the latency has decayed to 37 %.
 const PEAK_DECAY_SECS: f32 = 2.0;
-/// The time in seconds after which a higher latency has become the usual one.
+/// The time constant, in seconds, with which the baseline adapts to a higher latency.
 const BASELINE_DECAY_SECS: f32 = 300.0;
 /// The latency in seconds below which differences are noise.
 const LATENCY_FLOOR: f32 = 0.001;
@@ -12,11 +12,11 @@ const LATENCY_FLOOR: f32 = 0.001;
 const FAILURE_PENALTY: f32 = 0.1;
 /// The number of failures in a row that make an outlier.
 const OUTLIER_THRESHOLD: u32 = 5;
-/// The first and the longest ejection. Each one without a success in between is twice as long as the last.
+/// The initial and maximum ejection time. It doubles with each ejection until a request succeeds.
 const EJECTION_TIME: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
-/// The time in which a new replica rises to its full share.
+/// The time in which a new replica ramps up to its full share of traffic.
 const SLOW_START: Duration = Duration::from_secs(15);
-/// The retries that each request earns, those that each second earns, and the most that can be saved up.
+/// The retry budget: tokens earned per request, tokens earned per second, and the maximum balance.
 const RETRY_BUDGET: (f32, f32, f32) = (0.2, 10.0, 200.0);
 
 pub(crate) struct ReplicaStats {
@@ -58,13 +58,13 @@ impl ReplicaStats {
         (-now.saturating_duration_since(self.measured).as_secs_f32() / PEAK_DECAY_SECS).exp()
     }
 
-    /// Returns the part of its share that it can take, from 0.1 to 1.
+    /// Returns the fraction of its traffic share that the replica gets during slow start, from 0.1 to 1.
     pub(crate) fn slow_start_factor(&self, now: Instant) -> f32 {
         let age = |appeared| now.saturating_duration_since(appeared).div_duration_f32(SLOW_START);
         self.appeared.map_or(1.0, age).clamp(0.1, 1.0)
     }
 
-    /// Returns the part of its requests that should go to another zone: none until it takes twice as long as usual.
+    /// Returns the fraction of requests that should spill over to another zone: zero until latency is twice the baseline.
     pub(crate) fn spillover_ratio(&self) -> f32 {
         self.averages.map_or(0.0, |(recent, usual)| (1.0 - (2.0 * usual + LATENCY_FLOOR) / recent).max(0.0))
     }
@@ -87,7 +87,7 @@ impl ReplicaStats {
         self.failures >= OUTLIER_THRESHOLD
     }
 
-    /// Records a request that was given up. That is no failure, because a client can give up as early as it likes.
+    /// Records a cancelled request. It does not count as a failure, because a client can cancel at any time.
     pub(crate) fn add_abandoned(&mut self, waited: Duration, now: Instant) {
         self.add_latency(waited.as_secs_f32().max(self.latency(now) - LATENCY_FLOOR), now);
     }
@@ -108,7 +108,7 @@ impl ReplicaStats {
         is_first
     }
 
-    /// True if a request that has failed here may be repeated. The budget keeps retries from multiplying an overload.
+    /// Takes a token from the retry budget, and returns false if it is empty. The budget keeps retries from amplifying an overload.
     pub(crate) fn take_retry(&mut self, now: Instant) -> bool {
         let pause = now.saturating_duration_since(std::mem::replace(&mut self.refilled, now));
         self.retries = (self.retries + RETRY_BUDGET.1 * pause.as_secs_f32()).min(RETRY_BUDGET.2);

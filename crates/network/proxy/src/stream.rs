@@ -18,12 +18,12 @@ use crate::limits::Slot;
 use crate::replica::Load;
 use crate::worker::Proxy;
 
-/// The time without packets after which a UDP session may end.
+/// The idle timeout of a UDP session.
 const UDP_IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The largest UDP packet.
 const MAX_PACKET: usize = 1 << 16;
 
-/// Connects a client with a replica, until both have ended their halves.
+/// Relays a client's connection to a replica, until both directions are closed.
 pub(crate) async fn relay_tcp(proxy: Arc<Proxy>, port: Arc<str>, mut client: TcpStream, slot: Slot) {
     let start = Instant::now();
     let Some((load, mut replica)) = connect(&proxy, &port, slot.address).await else { return };
@@ -50,11 +50,11 @@ async fn connect(proxy: &Proxy, port: &str, client: IpAddr) -> Option<(Load, Tcp
     None
 }
 
-/// The packets between one address of a client and one replica.
+/// A UDP session between one client address and one replica.
 struct Session {
     /// The socket that is connected to the replica.
     socket: UdpSocket,
-    /// True if a packet has passed since the last look.
+    /// True if a packet was relayed since the last idle check.
     is_active: AtomicBool,
     /// True if the kernel has reported that nothing listens at the replica's port.
     has_failed: AtomicBool,
@@ -116,7 +116,7 @@ fn open_session(proxy: &Proxy, port: &str, client: IpAddr) -> Option<Session> {
     Some(Session { socket: UdpSocket::from_std(socket).ok()?, is_active, has_failed, load, _slot: slot })
 }
 
-/// Sends a replica's packets to the client, until both are silent or the route no longer connects them. Returns the client.
+/// Relays a replica's packets to the client, until the session is idle or the route changes. Returns the client's address.
 async fn relay_replies(
     proxy: Arc<Proxy>,
     port: String,
@@ -150,7 +150,7 @@ async fn relay_replies(
     }
 }
 
-/// Passes on one packet. This is no `async fn`, so that its buffer is on the stack and not in each session.
+/// Forwards one packet. It is not async, so that its buffer is on the stack rather than in each session's future.
 fn forward_reply(session: &Session, front: &UdpSocket, client: SocketAddr) -> io::Result<()> {
     let mut packet = [0; MAX_PACKET];
     match session.socket.try_recv(&mut packet) {

@@ -15,15 +15,15 @@ use crate::config_watcher::{FileStamp, read_config};
 use crate::listener::{Listener, ListeningPort};
 use crate::{ProxyFiles, handover};
 
-/// The program of this process. It stays the same when an upgrade replaces its file.
+/// The running executable. It stays the same when an upgrade replaces the file.
 const SELF_EXE: &str = "/proc/self/exe";
 
-/// The seconds without a sign of life after which a worker is killed.
+/// The number of missed heartbeats, one per second, after which a worker is killed.
 const MAX_MISSED_HEARTBEATS: u32 = 10;
 
 struct Worker {
     process: Child,
-    /// The number of looks in a row that have found no sign of life. Unlike a clock, it stands still while the machine does.
+    /// The number of consecutive checks without a heartbeat. Unlike a clock, it does not advance while the machine is paused.
     missed_heartbeats: u32,
     channel: OwnedFd,
 }
@@ -45,14 +45,14 @@ struct Supervisor {
     listeners: Vec<Listener>,
     /// The ports to open on 127.0.0.1 as well, once a route is for `localhost`.
     local_ports: Vec<ListeningPort>,
-    /// The program for new workers.
+    /// The executable for new workers.
     program: String,
     /// The workers that were replaced and still have connections.
     draining: JoinSet<()>,
 }
 
-/// Listens on `ports` and keeps a worker running, until SIGTERM or SIGINT. A worker is this program with `arguments`, which must lead to
-/// [`crate::work`]. It is replaced when it ends or hangs, at SIGUSR2, and when the configuration names another version of the program.
+/// Listens on `ports` and keeps a worker running, until SIGTERM or SIGINT. A worker is this executable with `arguments`, which must invoke
+/// [`crate::work`]. It is replaced when it exits or hangs, on SIGUSR2, and when the configuration names another version of the executable.
 ///
 /// If `node_address` is a loopback address, the proxy listens only there, because several nodes share the machine.
 ///
@@ -99,7 +99,7 @@ impl Supervisor {
                 _ = replace.recv() => self.replace(&mut worker, self.program.clone()),
                 status = worker.process.wait() => {
                     tracing::warn!("the worker exited ({}); restarting it", status?);
-                    // A worker that ends again and again must not take a whole CPU.
+                    // A crash-looping worker must not use a whole CPU.
                     tokio::time::sleep(Duration::from_millis(50)).await;
                     worker = self.start(&self.program).or_else(|_| self.start(SELF_EXE))?;
                 }

@@ -1,4 +1,4 @@
-//! The routes in the form that requests use.
+//! The routing table.
 
 use std::collections::{HashMap, HashSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
@@ -15,7 +15,7 @@ use crate::limits::RateLimiter;
 use crate::mesh::MeshTable;
 use crate::request_counts::RequestCounter;
 
-/// One version of the routes, with the replicas that they lead to.
+/// An immutable snapshot of the routes and their upstream replicas.
 pub(crate) struct Table {
     pub(crate) gateway: Arc<Gateway>,
     pub(crate) certificates: Arc<Certificates>,
@@ -28,16 +28,16 @@ pub(crate) struct Table {
     pub(crate) mesh: MeshTable,
 }
 
-/// A route with everything that it refers to.
+/// A route with its references resolved.
 pub(crate) struct Rule {
     pub(crate) route: Route,
-    /// A hash of the host, the path and the rate limit, so that the counts of clients outlast a table.
+    /// A hash of the host, the path and the rate limit, so that rate limit state survives a reload.
     pub(crate) key: u64,
     pub(crate) balancer: Balancer,
     /// The counters of the services that get a share of its requests.
     pub(crate) counters: Vec<Arc<RequestCounter>>,
     pub(crate) auth: Option<Auth>,
-    /// True if some route to one of its services asks for a login, which a smuggled request would bypass.
+    /// True if any route to one of its services requires authentication, which a smuggled request would bypass.
     pub(crate) has_guarded_backend: bool,
     pub(crate) request_headers: Vec<(HeaderName, HeaderValue)>,
     pub(crate) response_headers: Vec<(HeaderName, HeaderValue)>,
@@ -66,7 +66,7 @@ impl CurrentTable {
         self.0.send_replace(Arc::new(table));
     }
 
-    /// Returns a receiver that tells of each later table.
+    /// Subscribes to table updates.
     pub(crate) fn changes(&self) -> watch::Receiver<Arc<Table>> {
         self.0.subscribe()
     }

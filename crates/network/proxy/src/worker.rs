@@ -23,7 +23,7 @@ use crate::overload::{self, ClientTasks};
 use crate::table::{CurrentTable, Table};
 use crate::{ProxyFiles, certificates, handover, http, mesh, request_counts, stream};
 
-/// The most handshakes of the mesh at once. A stranger can make each take 80 KiB.
+/// The maximum number of concurrent mesh handshakes. An unauthenticated client can make each use 80 KiB.
 const MAX_UNAUTHENTICATED: u32 = 800;
 /// The most threads that look for the callers of new connections. A burst of them would otherwise start hundreds, each with a heap.
 const BLOCKING_THREADS: usize = 4;
@@ -37,16 +37,17 @@ pub(crate) struct Proxy {
     pub(crate) log: AccessLog,
     /// The open TCP connections.
     pub(crate) connections: Slots,
-    /// The connections from other nodes that have not shown a certificate yet. They cannot use up the room of those that have.
+    /// Inbound mesh connections that have not authenticated yet. They are counted separately, so that they cannot starve authenticated
+    /// ones.
     pub(crate) unauthenticated: Slots,
     pub(crate) denials: mesh::Denials,
     /// The requests in progress over HTTP/2, which has many for each connection.
     pub(crate) streams: Slots,
-    /// The UDP sessions. Their addresses can be forged, so they cannot use up the room of connections.
+    /// The UDP sessions. Their addresses can be spoofed, so they are counted separately from connections.
     pub(crate) sessions: Slots,
-    /// The tasks of a gateway that has a limit of memory.
+    /// The connection tasks, for load shedding in a gateway with a memory limit.
     tasks: Option<Arc<ClientTasks>>,
-    /// True once the worker accepts nothing new.
+    /// True once the worker has stopped accepting connections.
     draining: watch::Sender<bool>,
 }
 
@@ -56,7 +57,7 @@ impl Proxy {
         self.table.get()
     }
 
-    /// Starts the task for a client's connection. It is ended if the client takes too much memory.
+    /// Spawns the task for a client's connection. It is aborted if the client uses too much memory.
     pub(crate) fn spawn_for(
         &self,
         (address, unread): (IpAddr, Arc<AtomicU32>),
@@ -73,15 +74,14 @@ impl Proxy {
         *self.draining.borrow()
     }
 
-    /// Waits until the worker accepts nothing new.
+    /// Waits until the worker starts draining.
     pub(crate) async fn until_draining(&self) {
         let _ = self.draining.subscribe().wait_for(|is_draining| *is_draining).await;
     }
 }
 
-/// Serves the sockets that [`crate::supervise`] sends over standard input, until that closes it or SIGTERM comes, and then until the last
-/// connection has ended. Writes the access log to `log`, and keeps a self-signed certificate in the working directory. With a `memory`,
-/// it evicts clients to stay below that.
+/// Serves the sockets that [`crate::supervise`] sends over stdin, until stdin closes or SIGTERM arrives, and then drains. Writes the access
+/// log to `log`, and keeps a self-signed certificate in the working directory. With a `memory` limit, it sheds load to stay below it.
 ///
 /// # Errors
 /// There is no supervisor, or the first configuration cannot be read.
@@ -176,7 +176,7 @@ async fn send_heartbeats(proxy: Arc<Proxy>) {
 pub(crate) async fn accept(proxy: &Arc<Proxy>, port: &Arc<str>, listener: &TcpListener) {
     loop {
         match listener.accept().await {
-            // A socket for both families shows IPv4 addresses as IPv6 ones.
+            // A dual-stack socket reports IPv4 peers as IPv4-mapped IPv6 addresses.
             Ok((socket, peer)) => drop(spawn_connection(Arc::clone(proxy), port, socket, peer.ip().to_canonical())),
             // The usual cause is a lack of file descriptors, which ends when connections do.
             Err(_) => tokio::time::sleep(Duration::from_millis(20)).await,
@@ -184,7 +184,7 @@ pub(crate) async fn accept(proxy: &Arc<Proxy>, port: &Arc<str>, listener: &TcpLi
     }
 }
 
-/// Starts the task for a connection; `None` if there is no room for it.
+/// Spawns the task for a connection; `None` if a connection limit is reached.
 pub(crate) fn spawn_connection(
     proxy: Arc<Proxy>,
     port: &Arc<str>,

@@ -1,4 +1,4 @@
-//! The declaration of a network.
+//! The definition of a network.
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -14,7 +14,7 @@ pub struct Network {
     pub settings: NetworkSettings,
     /// The switches.
     pub switches: Vec<Switch>,
-    /// The stations that are no nodes.
+    /// The stations that are not cluster nodes.
     pub devices: Vec<Name>,
     /// The cables.
     pub links: Vec<Link>,
@@ -25,11 +25,11 @@ pub struct Network {
 /// The settings of a network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkSettings {
-    /// The most by which the clocks of two parts differ, plus the variation of the switches' latencies along a route.
+    /// The maximum offset between any two clocks, plus the variation in switch latency along a route.
     pub precision: Nanos,
-    /// The most by which a station sends late after its gate has opened.
+    /// The maximum delay between a gate opening and the station sending.
     pub jitter: Nanos,
-    /// True if each link keeps room for one frame of full size in each period, for all other traffic.
+    /// True if each link reserves one full-size frame per period for best-effort traffic.
     pub best_effort: bool,
     /// The VLAN of the first flow.
     pub first_vlan: u16,
@@ -84,25 +84,25 @@ pub struct Link {
     pub ends: [PortName; 2],
     /// Its speed, in megabits per second.
     pub megabits: u32,
-    /// The time that a bit takes from one end to the other.
+    /// The propagation delay.
     pub delay: Nanos,
     /// The number of transmit queues of a node's interface.
     pub queues: u8,
-    /// The way in which a node's interface keeps to the schedule.
+    /// The traffic shaper that enforces the schedule on a node's interface.
     pub shaper: Shaper,
-    /// True if that interface does so itself, and not the kernel.
+    /// True if shaping is offloaded to the NIC.
     pub offload: bool,
 }
 
 impl Link {
-    /// Returns the nanoseconds for which a UDP datagram with `bytes` bytes of data takes the link.
+    /// Returns the transmission time of a UDP datagram with `bytes` bytes of payload, in nanoseconds.
     pub(crate) fn transmission_time(&self, bytes: u32) -> u64 {
         let on_wire = u64::from(bytes + PeriodicFlow::OVERHEAD).max(84);
         (on_wire * 8_000).div_ceil(self.megabits.into())
     }
 }
 
-/// The way in which a node keeps to the schedule.
+/// The traffic shaper that enforces the schedule on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Shaper {
@@ -123,7 +123,7 @@ pub struct PeriodicFlow {
     pub to: Name,
     /// The period.
     pub every: Nanos,
-    /// The size of the datagram's data.
+    /// The payload size of the datagram.
     pub bytes: u32,
     /// The longest time from the opening of the first gate until the frame has arrived.
     pub deadline: Nanos,
@@ -133,6 +133,6 @@ impl PeriodicFlow {
     /// The bytes that a datagram needs beside its data: the headers of UDP (8), IPv4 (20) and tagged Ethernet (22), the preamble
     /// (8) and the gap between frames (12).
     pub const OVERHEAD: u32 = 70;
-    /// The most data in one frame.
+    /// The maximum payload of one frame, in bytes.
     pub const MAX_BYTES: u32 = 1_472;
 }

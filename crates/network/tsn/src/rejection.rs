@@ -2,17 +2,17 @@ use icefield_spec::{Name, Nanos};
 
 use crate::PortName;
 
-/// The reason why a network has no schedule, with the declaration at fault.
+/// The reason why a network cannot be scheduled, and the element that causes it.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}")]
 pub struct Rejection {
-    /// The declaration.
+    /// The offending element.
     pub part: Part,
     /// The reason.
     pub reason: Box<Reason>,
 }
 
-/// A declaration, by its place in the [`Network`](crate::Network).
+/// An element of the [`Network`](crate::Network), by index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Part {
     /// The settings.

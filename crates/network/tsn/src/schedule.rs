@@ -30,7 +30,7 @@ pub struct Schedule {
 /// A flow with its route.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ScheduledFlow {
-    /// Its declaration.
+    /// The flow's definition.
     #[serde(flatten)]
     pub declared: PeriodicFlow,
     /// Its VLAN, which only the ports of its route are in.

@@ -12,11 +12,11 @@ use icefield_spec::Nanos;
 use crate::topology::{Egress, Topology, gcd};
 use crate::{Part, PeriodicFlow, Reason, Rejection};
 
-/// The steps that a search may take. One is a look-up of a window; all of them take about a second.
+/// The step budget of a search. A step is one window lookup; the whole budget takes about a second.
 const MAX_STEPS: u64 = 20_000_000;
-/// The steps for keeping a window. They limit the memory to a million windows.
+/// The cost of storing a window, in steps. It bounds memory to a million windows.
 const STEPS_PER_WINDOW: u64 = 20;
-/// The most starts of a search.
+/// The maximum number of times that the search starts over.
 const MAX_RESTARTS: usize = 500;
 /// The most routes that are tried for a flow, beside the least loaded one and the fastest one.
 const MAX_DETOURS: usize = 4;
@@ -77,7 +77,7 @@ impl Path {
 /// The windows of one port within the cycle.
 #[derive(Debug, Clone, Default)]
 struct Timeline {
-    /// The end of each stretch of windows, by its begin.
+    /// The busy intervals, as a map from start to end.
     busy: BTreeMap<u64, u64>,
     /// The sum of their lengths.
     load: u64,

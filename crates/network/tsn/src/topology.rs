@@ -23,7 +23,7 @@ struct Vertex<'a> {
     ports: Vec<Egress>,
 }
 
-/// A network without errors.
+/// A validated network.
 #[derive(Debug)]
 pub(crate) struct Topology<'a> {
     pub(crate) network: &'a Network,

@@ -134,7 +134,7 @@ fn resolves_namespaced_services() {
         ("vault.icefield", "10.1.0.1"),
         ("0.vault.shop.icefield", "10.1.0.1"),
         ("db.bank.icefield", "10.1.0.2"),
-        // The cluster is called like a namespace.
+        // The cluster has the same name as a namespace.
         ("web.shop.icefield", "10.0.0.0"),
         ("db.shop.shop.icefield", "10.1.0.3"),
         ("db.shop.icefield", "10.1.0.3"),

@@ -1,4 +1,4 @@
-//! The check of a client's identity.
+//! Client authentication: basic auth and forward auth.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -14,11 +14,11 @@ use super::rejection::{Rejection};
 use super::upstream::{self, Upstream};
 use crate::table::{Auth};
 
-/// The names of users by the hash of `USER:PASSWORD`. Comparing hashes takes a time that tells nothing of a password.
+/// User names by the hash of `USER:PASSWORD`. Comparing hashes avoids a timing side channel.
 pub(crate) struct Users(HashMap<blake3::Hash, HeaderValue>);
 
 impl Users {
-    /// Reads lines of `USER:PASSWORD`. Comments, lines without a password, and the hashes of htpasswd let nobody in.
+    /// Parses `USER:PASSWORD` lines. Comments, lines without a password and htpasswd hashes are ignored.
     pub(crate) fn of(text: &str) -> Self {
         let user = |line: &str| {
             let (name, password) = line.split_once(':')?;
@@ -43,7 +43,7 @@ impl Users {
     }
 }
 
-/// Checks a request, and adds the client's identity to its headers. Returns the response of a service that refuses it.
+/// Authenticates a request, and adds the client's identity to its headers. Returns the auth service's response if that denies it.
 pub(super) async fn check(
     auth: &Auth,
     request: &mut Request<IncomingBody>,

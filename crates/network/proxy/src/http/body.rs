@@ -1,4 +1,4 @@
-//! The bodies of requests and answers. They are streamed, and never held as a whole.
+//! Request and response bodies. They are streamed rather than buffered.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -24,21 +24,21 @@ pub(super) enum RequestBody {
     #[default]
     Empty,
     Streaming(IncomingBody, Arc<UploadProgress>),
-    /// The rest of a body that is sent again.
+    /// The remainder of a buffered body that is replayed for a retry.
     Replayed(Bytes),
 }
 
 /// The state of an [`RequestBody`], for the task that waits for the response.
 #[derive(Default)]
 pub(super) struct UploadProgress {
-    /// The most bytes that are allowed.
+    /// The size limit, in bytes.
     limit: u64,
     pub(super) bytes: AtomicU64,
-    /// True if the client has broken off, or sent something malformed.
+    /// True if the client aborted the upload or sent malformed data.
     pub(super) has_failed: AtomicBool,
     /// True once the last byte was taken for sending.
     pub(super) is_complete: AtomicBool,
-    /// The length of the body and its bytes so far, if they are kept.
+    /// The body's length and its bytes so far, if it is buffered for retries.
     copy: Option<(u64, Mutex<Vec<u8>>)>,
 }
 
@@ -47,7 +47,7 @@ impl UploadProgress {
         self.bytes.load(Relaxed) > self.limit
     }
 
-    /// Returns the same body again, if all of it was kept.
+    /// Returns a replay of the body, if it was buffered completely.
     pub(super) fn repeat(&self) -> Option<RequestBody> {
         let (length, bytes) = self.copy.as_ref().map(|(length, bytes)| (*length, bytes.lock()))?;
         (bytes.len() as u64 == length).then(|| RequestBody::Replayed(bytes.clone().into()))
@@ -55,10 +55,10 @@ impl UploadProgress {
 }
 
 impl RequestBody {
-    /// The longest body of which a copy is kept, in bytes.
+    /// The maximum size of a body that is buffered for retries, in bytes.
     const MAX_COPY: u64 = 16 << 10;
 
-    /// Creates a body that fails after `limit` bytes. With `keeps_copy`, a short one can be repeated.
+    /// Creates a body that fails after `limit` bytes. With `keeps_copy`, a short body is buffered for retries.
     pub(super) fn new(body: IncomingBody, limit: u64, keeps_copy: bool) -> Self {
         if body.is_end_stream() {
             return Self::Empty;
@@ -68,7 +68,7 @@ impl RequestBody {
         Self::Streaming(body, Arc::new(UploadProgress { limit, copy, ..UploadProgress::default() }))
     }
 
-    /// Returns its state; `None` if nothing is to arrive.
+    /// Returns the upload's progress; `None` unless the body is streamed from the client.
     pub(super) fn progress(&self) -> Option<Arc<UploadProgress>> {
         if let Self::Streaming(_, progress) = self { Some(Arc::clone(progress)) } else { None }
     }
@@ -198,7 +198,7 @@ impl Body for ResponseBody {
                 self.exchange.bytes += length(&frame);
                 Poll::Ready(Some(Ok(frame)))
             }
-            // At an error, the library drops what it has not sent yet. Clients repeat a request to which they got no byte.
+            // On an error, hyper drops its unsent data, and clients retry a request for which they received nothing.
             Some(Err(failure)) => {
                 self.failure = Some(failure);
                 context.waker().wake_by_ref();

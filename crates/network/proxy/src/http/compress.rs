@@ -19,10 +19,10 @@ use super::headers::{has_token, set, tokens};
 
 /// The size below which compressing saves no packet, in bytes.
 const MIN_SIZE: u64 = 1_024;
-/// The room for responses that are compressed at once. Each takes about 300 KiB; further ones are sent as they are.
+/// Limits concurrent compression. Each encoder takes about 300 KiB; further responses are sent uncompressed.
 static ENCODERS: Semaphore = Semaphore::const_new(128);
 
-/// A body that is compressed piece by piece.
+/// A body that is compressed as it streams.
 pub(super) struct Gzip {
     plain: Content,
     /// The encoder; `None` after the end.
@@ -39,7 +39,7 @@ pub(super) fn accepts_gzip(headers: &HeaderMap) -> bool {
     })
 }
 
-/// Compresses a response if it is a text of some length, and the client `accepts` that.
+/// Compresses a response if it is text, is large enough, and the client `accepts` gzip.
 pub(super) fn compress(mut response: Response<Content>, accepts: bool) -> Response<Content> {
     let headers = response.headers();
     let kind =
@@ -57,7 +57,7 @@ pub(super) fn compress(mut response: Response<Content>, accepts: bool) -> Respon
     headers.remove(CONTENT_LENGTH);
     headers.remove(ACCEPT_RANGES);
     headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-    // A strong tag promises the same bytes.
+    // A strong ETag promises identical bytes.
     if let Some(weak) =
         headers.get(ETAG).filter(|tag| tag.as_bytes().starts_with(b"\"")).map(|tag| [b"W/", tag.as_bytes()].concat())
     {

@@ -1,4 +1,4 @@
-//! The connection of one client: its protocol, and its end if the client is too slow or the worker is replaced.
+//! A client connection: protocol detection, idle timeouts, and draining when the worker is replaced.
 
 use std::net::SocketAddrV4;
 use std::pin::{Pin, pin};
@@ -28,28 +28,28 @@ use crate::mesh::{InboundCall};
 use crate::table::{Table};
 use crate::worker::{Proxy};
 
-/// The longest wait for a handshake or for the first bytes.
+/// The timeout for the TLS handshake or the first bytes.
 const FIRST_BYTES_TIMEOUT: Duration = Duration::from_secs(10);
-/// The longest time in which a client neither completes a head nor sends or reads a part of a body.
+/// The idle timeout, for a client that neither completes a request head nor transfers any body data.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The same while the worker drains. A client that is still active gets `Connection: close`, which cannot cross one of its requests.
+/// The idle timeout while the worker drains. An active client gets `Connection: close` instead, which cannot race with its next request.
 const DRAIN_IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The first bytes of HTTP/2.
 const PREFACE: [u8; 3] = *b"PRI";
 /// The largest head of a request or a response, in bytes.
 pub(super) const MAX_HEAD: usize = 64 << 10;
-/// The number of requests that a connection may cancel beyond those that it lets finish (CVE-2023-44487).
+/// The number of cancelled requests by which a connection may exceed its completed ones (HTTP/2 Rapid Reset, CVE-2023-44487).
 const MAX_CANCELLED: u32 = 200;
 
-/// The part that the proxy plays on a connection.
+/// The proxy's role on a connection.
 pub(crate) enum Role {
     Gateway,
-    /// It leads the requests of a service of this node to an address of the mesh. `caller` is `None` for any other program.
+    /// Forwards requests from a local service to a mesh address. `caller` is `None` if the process belongs to no service.
     Outbound {
         caller: Option<ServiceName>,
         target: SocketAddrV4,
     },
-    /// It checks the requests for a replica of this node.
+    /// Authorizes requests to a local replica.
     Inbound(InboundCall),
 }
 
@@ -70,9 +70,9 @@ pub(super) struct Connection {
     has_upload: AtomicBool,
 }
 
-/// Serves a connection without TLS: HTTP/1.1, or HTTP/2 if the client begins with its preface, as those of gRPC do.
+/// Serves a plaintext connection: HTTP/1.1, or h2c if the client starts with the HTTP/2 preface, as gRPC clients do.
 pub(crate) async fn serve_plain(proxy: Arc<Proxy>, socket: TcpStream, slot: Slot, role: Role) {
-    // Programs open connections before they need them.
+    // Clients often connect before they have a request to send.
     let mut start = [0; 3];
     let first_bytes_timeout = if matches!(role, Role::Gateway) { FIRST_BYTES_TIMEOUT } else { IDLE_TIMEOUT };
     if let Ok(Ok(1..)) = timeout(first_bytes_timeout, socket.peek(&mut start)).await {
@@ -104,7 +104,7 @@ impl Connection {
         Arc::new(Self { id: ClientId::next(), proxy, slot, role, is_secure, waiting, progress, cancelled, has_upload })
     }
 
-    /// True if the rules of the mesh have allowed a request, and no longer do.
+    /// True if the mesh policy allowed a request when it started, but no longer does.
     pub(super) fn is_revoked(&self, table: &Table, (method, uri): (&Method, &Uri)) -> bool {
         matches!(&self.role, Role::Inbound(call) if call.is_revoked(&table.mesh, (method.as_str(), uri.path())))
     }
@@ -149,7 +149,7 @@ impl Connection {
         }
     }
 
-    /// Drives a connection until it ends. An idle one is asked to `close`, and dropped if it stays idle.
+    /// Drives a connection to completion. An idle one is shut down gracefully with `close`, and dropped if it stays idle.
     async fn watch<F: Future>(&self, mut served: Pin<&mut F>, is_http2: bool, close: impl Fn(Pin<&mut F>)) {
         let mut idle = Duration::ZERO;
         let mut seen = 0;
@@ -162,7 +162,7 @@ impl Connection {
                 () = sleep(step) => {}
                 () = self.proxy.until_draining(), if !is_draining => {
                     is_draining = true;
-                    // HTTP/2 tells the client which requests it has taken, so none is lost.
+                    // GOAWAY tells the client which requests were accepted, so none is lost.
                     if is_http2 {
                         close(served.as_mut());
                     }

@@ -1,4 +1,4 @@
-//! The time that a caller will wait for its response. Each proxy keeps to it, and passes on what is left.
+//! Deadline propagation. Each proxy enforces the caller's timeout, and forwards the remaining time.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ const TIMEOUT: HeaderName = HeaderName::from_static("x-request-timeout-ms");
 /// The header of gRPC: at most eight digits and a unit.
 const GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
-/// Returns the time that the headers of a request allow.
+/// Returns the timeout in a request's headers.
 pub(super) fn of(headers: &HeaderMap) -> Option<Duration> {
     [plain(headers), of_grpc(headers)].into_iter().flatten().min()
 }
@@ -22,7 +22,7 @@ pub(super) fn limit(headers: &mut HeaderMap, timeout: Duration) {
     set(headers, TIMEOUT, millis(plain(headers).map_or(timeout, |given| given.min(timeout))));
 }
 
-/// Takes the time that has `passed` off the headers.
+/// Subtracts the time that has `passed` from the timeout headers.
 pub(super) fn shorten(headers: &mut HeaderMap, passed: Duration) {
     if let Some(given) = plain(headers) {
         set(headers, TIMEOUT, millis(given.saturating_sub(passed)));

@@ -23,8 +23,8 @@ pub(super) struct Client {
 }
 
 impl Client {
-    /// Returns the client behind this one, if this one is a `trusted` proxy. Each proxy appends the address that it saw, so the list is
-    /// true from its end up to the first stranger.
+    /// Returns the original client if the peer is a `trusted` proxy. Each proxy appends its peer to `X-Forwarded-For`, so the list is
+    /// reliable from the right up to the first untrusted address.
     pub(super) fn behind(mut self, trusted: &[IpRange], headers: &HeaderMap) -> Self {
         let is_trusted = |address: IpAddr| trusted.iter().any(|range| range.contains(&address));
         if !is_trusted(self.address) {
@@ -76,7 +76,7 @@ pub(super) fn remove_where(headers: &mut HeaderMap, predicate: impl Fn(&str) -> 
     }
 }
 
-/// Removes the headers that are about one connection only (RFC 9110, 7.6.1).
+/// Removes the hop-by-hop headers (RFC 9110, 7.6.1).
 pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     // Nearly every response names this one, which is removed anyway.
     let named = tokens(headers, &CONNECTION).filter(|name| *name != b"keep-alive");
@@ -95,7 +95,7 @@ pub(super) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     });
 }
 
-/// Removes them from a request, except the one that gRPC needs.
+/// Removes the hop-by-hop headers of a request, except `TE: trailers`, which gRPC needs.
 pub(super) fn remove_hop_by_hop_of_request(headers: &mut HeaderMap) {
     let has_trailers = has_token(headers, &TE, "trailers");
     remove_hop_by_hop(headers);
@@ -104,10 +104,10 @@ pub(super) fn remove_hop_by_hop_of_request(headers: &mut HeaderMap) {
     }
 }
 
-/// Turns the headers from a client into those for a replica.
+/// Rewrites a client's headers for the upstream request.
 pub(super) fn forward(headers: &mut HeaderMap, client: Client, host: HeaderValue) {
     remove_hop_by_hop_of_request(headers);
-    // Replicas believe these. CGI reads `_` as `-`, and takes `Proxy` for its own setting (CVE-2016-5385).
+    // Upstreams trust these. CGI reads `_` as `-`, and turns `Proxy` into its own proxy setting (httpoxy, CVE-2016-5385).
     remove_where(headers, |name| {
         name == "forwarded"
             || name == "proxy"
@@ -131,7 +131,7 @@ pub(super) fn same_name(one: &str, other: &str) -> bool {
     one.len() == other.len() && one.bytes().map(dashed).eq(other.bytes().map(dashed))
 }
 
-/// Sets a header, or removes it if no header can have the value.
+/// Sets a header, or removes it if the value is invalid.
 pub(super) fn set(headers: &mut HeaderMap, name: HeaderName, value: impl TryInto<HeaderValue>) {
     match value.try_into() {
         Ok(value) => headers.insert(name, value),
@@ -139,7 +139,7 @@ pub(super) fn set(headers: &mut HeaderMap, name: HeaderName, value: impl TryInto
     };
 }
 
-/// Makes the changes that a route declares. An empty value removes its header.
+/// Applies a route's header changes. An empty value removes the header.
 pub(super) fn change(headers: &mut HeaderMap, changes: &[(HeaderName, HeaderValue)]) {
     for (name, value) in changes {
         remove_where(headers, |other| same_name(other, name.as_str()));

@@ -12,12 +12,12 @@ use super::BoxError;
 use super::body::Polled;
 use super::linger::LINGER_TIMEOUT;
 
-/// A body that arrives.
+/// An incoming body.
 pub(super) struct IncomingBody {
     /// The body; `None` only while it is dropped.
     body: Option<Incoming>,
     is_http2: bool,
-    /// True if its rest is to be read and thrown away when it is dropped.
+    /// True if the remainder is drained when the body is dropped.
     lingers: bool,
 }
 
@@ -40,7 +40,7 @@ impl Body for IncomingBody {
     fn poll_frame(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Polled {
         let Some(body) = &mut self.body else { return Poll::Ready(None) };
         Poll::Ready(match ready!(Pin::new(body).poll_frame(context)) {
-            // The library takes a reset with `NO_ERROR` for the end, which would let a part of a body pass for all of it.
+            // hyper treats a reset with `NO_ERROR` as the end of the stream, which would make a truncated body look complete.
             None if self.is_http2 && !self.is_end_stream() => Some(Err("the stream was reset".into())),
             frame => frame.map(|frame| Ok(frame?)),
         })

@@ -11,10 +11,10 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 
-/// The longest time in which the rest of an upload is dropped.
+/// The maximum time spent discarding the rest of an upload.
 pub(super) const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A stream whose shutdown can wait for that of the client, and drops what it still sends.
+/// A stream that, on shutdown, can discard incoming data until the client closes its side.
 pub(super) struct Lingering<S, F> {
     stream: S,
     /// Returns true if the client may still be sending a body.

@@ -1,4 +1,4 @@
-//! The way of one request through a proxy of the mesh. Its headers stay as they are, except those about the connection.
+//! Request handling in the mesh proxy. Only hop-by-hop headers are changed.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use super::{headers, target};
 use crate::mesh::{CONFIG_LAG_TIMEOUT};
 use crate::table::{Table};
 
-/// Gets the response to a request on a connection of the mesh.
+/// Handles a request on a mesh connection.
 pub(super) async fn respond(
     connection: &Arc<Connection>,
     mut table: Arc<Table>,
@@ -25,7 +25,7 @@ pub(super) async fn respond(
     if let Role::Outbound { target, .. } = connection.role
         && table.mesh.replicas_at(target).is_none()
     {
-        // The caller may have heard of the first replica a moment before the proxy.
+        // The caller may have discovered the first replica just before the proxy did.
         let listed = connection.proxy.table.until(|table| table.mesh.replicas_at(target).map(drop));
         let _ = Box::pin(tokio::time::timeout(CONFIG_LAG_TIMEOUT / 4, listed)).await;
         table = connection.proxy.table();
@@ -64,7 +64,7 @@ pub(super) async fn respond(
     match upstream.forward(connection, request, websocket).await {
         // The caller's proxy decides if another replica gets the request.
         Err(rejection @ (Rejection::Unreachable | Rejection::BadResponse)) if caller.is_none() => {
-            // A replica that takes connections is there, even if it does not speak the caller's protocol.
+            // A replica that accepts connections is reachable, even if it does not speak the caller's protocol.
             let is_there = balancer.replicas().any(|replica| !replica.is_ejected());
             let mut response = if is_there { Rejection::BadResponse } else { rejection }.into_response();
             response.headers_mut().insert(FAILURE_HEADER, HeaderValue::from_static("true"));
@@ -74,7 +74,7 @@ pub(super) async fn respond(
     }
 }
 
-/// Makes the request for the next hop. With `keeps_copy`, a short body can be sent again.
+/// Builds the request for the next hop. With `keeps_copy`, a short body is buffered for retries.
 fn rewrite(request: Request<IncomingBody>, keeps_copy: bool) -> Result<Box<Request<RequestBody>>, Rejection> {
     let (mut head, body) = request.into_parts();
     if head.method == Method::CONNECT {

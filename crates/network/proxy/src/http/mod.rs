@@ -1,10 +1,10 @@
 //! HTTP: a request passes `connection`, `request` (a gateway's rules) or `mesh`, and `upstream` (the exchange with a replica).
 //!
-//! No byte of a head is passed on as it came. Each request is parsed and written again, with one unambiguous length, so a client and a
-//! replica cannot disagree about where it ends.
+//! To prevent request smuggling, heads are never forwarded verbatim. Each request is parsed and serialized again with one unambiguous
+//! length, so a client and a replica cannot disagree about where it ends.
 //!
-//! Requests are passed on in boxes, and taken apart only in plain functions. Each `async fn` on their way would otherwise keep room for
-//! copies of them, and the future of a request is itself copied at its start.
+//! Requests are boxed, and destructured only in synchronous functions. Otherwise every `async fn` on the path would reserve space for a
+//! copy in its future, which is itself copied when the request starts.
 
 mod auth;
 mod body;

@@ -1,4 +1,4 @@
-//! The connections to one replica.
+//! The connection pool of one upstream replica.
 
 #[cfg(test)]
 mod tests;
@@ -32,8 +32,7 @@ const MAX_IDLE: usize = 1_024;
 /// The time for which an idle connection is kept.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The age from which a connection takes no more requests. So tunnels get new certificates, and a replaced worker at
-/// their other end can end.
+/// The maximum age at which a connection is reused. It lets tunnels pick up new certificates, and a draining worker at the other end exit.
 const MAX_AGE: Duration = Duration::from_secs(300);
 
 /// The identity of a client's connection. Requests carry it as an extension.
@@ -58,7 +57,7 @@ fn authenticates_connection(request: &Request<RequestBody>) -> bool {
 /// A connection to a replica.
 struct PooledConnection<Sender> {
     sender: Sender,
-    /// The service in whose name it was opened, if it is a tunnel. No other one may use it.
+    /// For a tunnel, the service whose identity it carries. No other service may use it.
     owner: Option<ServiceName>,
     /// The client that has authenticated it. No other one may use it.
     client: Option<ClientId>,
@@ -71,18 +70,18 @@ type Http1 = Box<PooledConnection<Http1Connection>>;
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send> Stream for T {}
 
-/// The connections to one replica that can take a request.
+/// The reusable connections to one replica.
 #[derive(Default)]
 pub(crate) struct Pool {
     /// The idle connections for HTTP/1.1, each with the end of its last use. The newest is last.
     http1: Mutex<Vec<(Http1, Instant)>>,
     /// The connections for HTTP/2. All requests of an owner share one.
     http2: Mutex<Vec<PooledConnection<http2::SendRequest<RequestBody>>>>,
-    /// Held while such a one is opened.
+    /// Held while an HTTP/2 connection is being opened.
     opening: tokio::sync::Mutex<()>,
 }
 
-/// The use of a replica for one request, and the body of its response. Dropping it gives the connection back.
+/// A connection that is checked out for one request, and the response body. Dropping it returns the connection to the pool.
 pub(super) struct Lease {
     pub(super) load: Load,
     source: Source,
@@ -101,10 +100,10 @@ enum Source {
     Http2(IncomingBody),
 }
 
-/// The reason why a replica has not answered.
+/// The reason why a request got no response.
 #[derive(Debug)]
 pub(super) enum SendError {
-    /// No byte of the request was sent and it still has its body, so it may go elsewhere.
+    /// Nothing was sent and the request still has its body, so it is safe to retry.
     NotSent,
     /// No rule of the mesh allows the connection.
     Denied,
@@ -250,7 +249,7 @@ async fn open_http2(replica: &Replica, caller: Option<&Identity>) -> Result<http
     if let Some(sender) = replica.pool.share_http2(owner) {
         return Ok(sender);
     } else if replica.is_ejected() && !was_ejected {
-        // The request before this one has just tried in vain. Each one in the queue would wait as long again.
+        // The previous request has just failed to connect. Fail fast, or each queued request would wait for its own timeout.
         return Err(NotConnected::Unreachable);
     }
     let stream = TokioIo::new(connect(replica, caller).await?);

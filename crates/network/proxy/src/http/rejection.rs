@@ -1,4 +1,4 @@
-//! The responses that the proxy gives by itself.
+//! Error responses that the proxy generates itself.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use hyper::{Response, StatusCode};
 use super::body::Content;
 use super::headers::set;
 
-/// The reason why a request gets no response from a replica. Strangers read its text, so that names nothing inside the cluster.
+/// The reason why a request gets no upstream response. Untrusted clients see the message, so it reveals no cluster internals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Rejection {
     #[error("the request's host, path or body is malformed or ambiguous")]
@@ -25,7 +25,7 @@ pub(super) enum Rejection {
     NoRoute,
     #[error("request body too large")]
     TooLarge,
-    /// The time until the next request is served.
+    /// Rate limited, with the time until the client may retry.
     #[error("too many requests")]
     RateLimited(Duration),
     #[error("invalid response from upstream")]
@@ -61,7 +61,7 @@ impl Rejection {
     }
 }
 
-/// Returns a response with a text, which is HTML if it begins with `<`.
+/// Returns a response with `text` as its body, served as HTML if it starts with `<`.
 pub(super) fn page(status: u16, text: String) -> Response<Content> {
     let kind =
         if text.trim_start().starts_with('<') { "text/html; charset=utf-8" } else { "text/plain; charset=utf-8" };

@@ -1,4 +1,4 @@
-//! The way of one request through the rules of its route.
+//! Request handling in a gateway (ingress): applies the rules of the matching route.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -23,7 +23,7 @@ use super::{auth, compress, deadline, mesh, target};
 use crate::limits::{Slot};
 use crate::table::{Rule, Table};
 
-/// The path below which an authority asks for the responses of HTTP-01 (RFC 8555, 8.3).
+/// The path prefix of ACME HTTP-01 challenges (RFC 8555, 8.3).
 const ACME_PATH: &str = "/.well-known/acme-challenge/";
 
 /// One request, from its head to the end of its response. Dropping it writes its line of the access log.
@@ -33,21 +33,21 @@ pub(super) struct Exchange {
     authority: Option<Authority>,
     /// The request, if it is to be logged.
     logged: Option<Box<(Method, Uri, Version)>>,
-    /// The request, if the rules of the mesh can take it back.
+    /// The request, if a mesh policy change can revoke it.
     revocable: Option<Box<(Method, Uri)>>,
     start: Instant,
-    /// The status of the response; `None` if the client has not waited for one.
+    /// The response status; `None` if the client disconnected first.
     status: Option<StatusCode>,
     replica: Option<SocketAddr>,
     /// The bytes of the response's body so far.
     pub(super) bytes: u64,
     is_waiting: bool,
     is_unread: bool,
-    /// The room that a request over HTTP/2 takes.
+    /// The concurrency slot of an HTTP/2 request.
     stream: Option<Slot>,
 }
 
-/// Answers a request.
+/// Handles a request.
 pub(super) async fn handle(
     connection: Arc<Connection>,
     request: Box<Request<IncomingBody>>,
@@ -62,7 +62,7 @@ pub(super) async fn handle(
     exchange.set_unread(true);
     exchange.status = Some(response.status());
     correct_length(&mut response, is_head);
-    // A replica's version and its own words for the status are not passed on.
+    // The upstream's HTTP version and reason phrase are not forwarded.
     *response.version_mut() = Version::HTTP_11;
     response.extensions_mut().clear();
     if version < Version::HTTP_2 && !response.status().is_informational() && exchange.connection.proxy.is_draining() {
@@ -71,7 +71,7 @@ pub(super) async fn handle(
     Ok(response.map(|content| ResponseBody::new(content, exchange)))
 }
 
-/// Makes the length and the body of a response agree. Clients of HTTP/2 refuse what those of HTTP/1.1 put up with.
+/// Makes `Content-Length` consistent with the body. HTTP/2 clients reject mismatches that HTTP/1.1 clients tolerate.
 fn correct_length(response: &mut Response<Content>, is_head: bool) {
     let has_no_body = is_head || response.status() == StatusCode::NOT_MODIFIED;
     let is_fixed = matches!(response.body(), Content::Fixed(_));
@@ -109,7 +109,7 @@ impl Exchange {
         }
     }
 
-    /// True if no more of the response may pass.
+    /// True if the request was revoked, so the response must be aborted.
     pub(super) fn is_revoked(&self) -> bool {
         let connection = &self.connection;
         self.revocable
@@ -117,7 +117,7 @@ impl Exchange {
             .is_some_and(|(method, uri)| connection.is_revoked(&connection.proxy.table(), (method, uri)))
     }
 
-    /// Records progress, and who is to make the next step: a replica, or the client.
+    /// Records progress, and whether the exchange now waits for the upstream or for the client.
     pub(super) fn set_waiting(&mut self, for_replica: bool) {
         self.connection.progress.fetch_add(1, Relaxed);
         match (std::mem::replace(&mut self.is_waiting, for_replica), for_replica) {
@@ -142,7 +142,7 @@ impl Exchange {
         request: Box<Request<IncomingBody>>,
     ) -> Result<Response<Content>, Rejection> {
         if request.version() == Version::HTTP_2 {
-            // Each stream can hold a connection of the mesh. With a quarter, one visitor could take all that a service has there.
+            // Each stream can hold a mesh connection. With a quarter of the slots, one client could exhaust a service's share of the mesh.
             let parts = if matches!(self.connection.role, Role::Gateway) { 8 } else { 4 };
             let stream =
                 self.connection.proxy.streams.take_with_share(self.connection.slot.address, &table.gateway, parts);
@@ -194,14 +194,15 @@ impl Exchange {
             (Err(Rejection::Unreachable), Some(fallback)) => page(fallback.status, fallback.text.clone()),
             (respond, _) => respond.unwrap_or_else(Rejection::into_response),
         };
-        // A fallback page may have any status, and its client is not served all the same.
+        // A fallback page can have any status, but still counts as an error.
         let status = if is_unreachable { StatusCode::SERVICE_UNAVAILABLE } else { response.status() };
         rule.counters.iter().for_each(|counter| counter.count(status));
         headers::change(response.headers_mut(), &rule.response_headers);
         Ok(if rule.route.compress { compress::compress(response, accepts_gzip) } else { response })
     }
 
-    /// Applies the rules that need nothing but the head. They come before the login, so that the rate also limits guesses of passwords.
+    /// Applies the rules that need only the request head. They run before authentication, so that the rate limit also covers password
+    /// guessing.
     fn admit(&self, table: &Table, rule: &Rule, request: &Request<IncomingBody>) -> Result<(), Rejection> {
         if !rule.route.clients.admit(self.client.address) {
             return Err(Rejection::Forbidden);
@@ -215,7 +216,7 @@ impl Exchange {
         }
     }
 
-    /// Checks the login, and gets the response from where the route leads.
+    /// Authenticates the request, and dispatches it to the route's target.
     async fn dispatch(&mut self, rule: &Rule, mut request: Box<Request<IncomingBody>>) -> Result<Response<Content>, Rejection> {
         let route = &rule.route;
         let timeout = rule.route.timeout.unwrap_or(Route::TIMEOUT).duration();
@@ -244,7 +245,7 @@ impl Exchange {
     }
 }
 
-/// Returns the response of a route that leads to no service.
+/// Returns the direct response of a route without an upstream.
 fn direct_response(route: &Route, uri: &Uri) -> Result<Option<Response<Content>>, Rejection> {
     let target = || stripped(uri, route.strip.as_deref()).ok_or(Rejection::Malformed);
     Ok(match &route.to {
@@ -257,7 +258,7 @@ fn direct_response(route: &Route, uri: &Uri) -> Result<Option<Response<Content>>
     })
 }
 
-/// Makes the request for a replica from that of a client.
+/// Builds the upstream request from the client's.
 fn rewrite(rule: &Rule, request: Request<IncomingBody>, is_websocket: bool) -> Result<Box<Request<RequestBody>>, Rejection> {
     let route = &rule.route;
     let (mut head, body) = request.into_parts();
@@ -296,7 +297,7 @@ impl Drop for Exchange {
         let path = &path[..path.floor_char_boundary(512)];
         let client = self.client.address;
         let host = self.authority.as_ref().map_or("-", Authority::host);
-        // As in nginx, 499 says that the client has not waited.
+        // As in nginx, 499 means that the client closed the connection first.
         let status = self.status.map_or(499, |status| status.as_u16());
         let bytes = self.bytes;
         let time = self.start.elapsed().as_secs_f64() * 1e3;

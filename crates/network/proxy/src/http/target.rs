@@ -7,7 +7,7 @@ use hyper::header::{HOST, HeaderValue};
 use hyper::http::uri::Authority;
 use percent_encoding::percent_decode_str;
 
-/// Returns the host and port of a request; `None` if it has none, several, or one with a user.
+/// Returns the authority (host and port) of a request; `None` if it is missing, is repeated or has userinfo.
 pub(super) fn authority<B>(request: &Request<B>) -> Option<Authority> {
     let mut headers = request.headers().get_all(HOST).iter().map(HeaderValue::as_bytes);
     let authority = match (request.uri().authority(), headers.next(), headers.next()) {
@@ -21,17 +21,17 @@ pub(super) fn authority<B>(request: &Request<B>) -> Option<Authority> {
     (is_name && is_plain && authority.as_str().len() < 300).then_some(authority)
 }
 
-/// Returns the name in an authority as routes have it.
+/// Returns the host of an authority, normalized for route matching.
 pub(super) fn host(authority: &Authority) -> Cow<'_, str> {
     let host = authority.host().trim_end_matches('.');
     if host.bytes().any(|byte| byte.is_ascii_uppercase()) { host.to_ascii_lowercase().into() } else { host.into() }
 }
 
-/// Returns a path as the most lenient server reads it: without escapes, parameters and empty parts, and with backslashes as slashes.
-/// Returns `None` if it has a part `.` or `..` then, or if a parameter hides a slash.
+/// Normalizes a path as the most lenient server would: decodes escapes, drops parameters and empty segments, and treats backslashes as
+/// slashes. Returns `None` if the result has a `.` or `..` segment, or if a parameter hides a slash.
 ///
-/// A request is served only if both readings have the same route. So `/%61dmin` and `//admin` cannot get around the rules of `/admin/*`,
-/// and no path has to be rewritten.
+/// A request is served only if the raw and the normalized path match the same route. So `/%61dmin` and `//admin` cannot bypass the rules of
+/// `/admin/*`, and no path has to be rewritten.
 pub(super) fn lenient_path(path: &str) -> Option<Cow<'_, str>> {
     let rest = path.strip_prefix('/')?;
     if !path.contains(['%', '\\', ';']) && !path.contains("//") && !path.contains("/.") {

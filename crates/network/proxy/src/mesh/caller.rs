@@ -1,4 +1,4 @@
-//! The service that has opened a connection.
+//! Identifies the service that opened a connection.
 //!
 //! A node's firewall redirects each user's connections to another local address, so that address names the caller. Without a firewall,
 //! the proxy asks the kernel for the user of the calling socket, and for its process if services share a user.
@@ -18,10 +18,10 @@ use super::{Identities, Identity, CONFIG_LAG_TIMEOUT};
 use crate::table::Table;
 use crate::worker::Proxy;
 
-/// The processes that have called lately, the last one first. The next connection is likely to be from one of them.
+/// The PIDs of recent callers, most recent first. The next connection is likely to be from one of them.
 static RECENT_CALLERS: Mutex<Vec<u32>> = Mutex::new(Vec::new());
 
-/// Returns the service at the other end of `socket`; `None` if it is none of this node.
+/// Returns the local service at the other end of `socket`, if any.
 pub(super) async fn identify(proxy: &Proxy, socket: &TcpStream) -> Option<Arc<Identity>> {
     let v4 = |address: SocketAddr| match address.ip().to_canonical() {
         IpAddr::V4(ip) => Some(SocketAddrV4::new(ip, address.port())),
@@ -42,7 +42,7 @@ pub(super) async fn identify(proxy: &Proxy, socket: &TcpStream) -> Option<Arc<Id
     timeout(CONFIG_LAG_TIMEOUT, proxy.table.until(find)).await.ok()
 }
 
-/// Returns the service of which `condition` is true, unless it is true of several.
+/// Returns the only service that matches `condition`; `None` if several do.
 fn only(identities: &Identities, condition: impl Fn(&Identity) -> bool) -> Option<Arc<Identity>> {
     let mut found = identities.all.values().filter(|identity| condition(identity));
     let first = found.next()?;
@@ -104,7 +104,7 @@ fn holder(inode: u32) -> Option<u32> {
     let recent = RECENT_CALLERS.lock().clone();
     let found = recent.into_iter().find(holds).or_else(|| {
         let all = fs::read_dir("/proc").ok()?.flatten().filter_map(|entry| entry.file_name().to_str()?.parse().ok());
-        // Young processes are the likelier ones.
+        // Recently started processes are the most likely owners.
         all.collect::<Vec<u32>>().into_iter().rev().find(holds)
     })?;
     let mut recent = RECENT_CALLERS.lock();

@@ -1,4 +1,4 @@
-//! The connections from other proxies to the replicas of this node, and the rules for them.
+//! Inbound mesh connections to local replicas, and their authorization.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -19,7 +19,7 @@ use crate::limits::Slot;
 use crate::table::Table;
 use crate::worker::Proxy;
 
-/// A connection whose two ends have shown their certificates.
+/// A connection that has completed the mTLS handshake.
 pub(crate) struct InboundCall {
     caller: ServiceName,
     service: ServiceName,
@@ -50,7 +50,7 @@ pub(crate) async fn serve_inbound(proxy: Arc<Proxy>, socket: TcpStream, last_unk
     let socket = if let Some(load) = &load { load.0.connect().await.ok() } else { None };
     let Some(mut socket) = socket else { return reject(tunnel, UNREACHABLE).await };
     allow_backpressure(&socket);
-    // A permission that is taken away ends the connections that it has allowed. Without a replica here, the service has no rules here.
+    // Revoking a permission closes the connections that it allowed. A service without local replicas has no rules on this node.
     let is_revoked = |Table { mesh, .. }: &Table| {
         let has_rules = !mesh.report_only && mesh.identity(&call.service).is_some();
         (has_rules && call.permission(mesh) < Permission::Everything).then_some(())
@@ -71,7 +71,7 @@ async fn handshake(proxy: &Proxy, socket: TcpStream) -> Option<(Option<InboundCa
     Some((port.map(|port| InboundCall { caller, service, port, number }), tunnel))
 }
 
-/// Sends the first byte of a tunnel. Returns false if the caller is gone.
+/// Sends the tunnel's status byte. Returns false if the caller has disconnected.
 async fn send_status(tunnel: &mut TlsStream<TcpStream>, status: u8) -> bool {
     tunnel.write_u8(status).await.is_ok() && tunnel.flush().await.is_ok()
 }
@@ -96,7 +96,7 @@ impl InboundCall {
         if has_port { mesh.own_replicas.get(&self.number) } else { None }
     }
 
-    /// True if a request may pass. `lenient` is its path as the most lenient server reads it, if that is unambiguous.
+    /// True if a request is allowed. `lenient` is its normalized path, if that is unambiguous.
     pub(crate) fn admits(
         &self,
         proxy: &Proxy,
@@ -118,7 +118,7 @@ impl InboundCall {
             }
     }
 
-    /// True if a request that has passed would no longer pass.
+    /// True if a previously allowed request would now be denied.
     pub(crate) fn is_revoked(&self, mesh: &MeshTable, (method, path): (&str, &str)) -> bool {
         let is_unruled = |rules: &[Allow]| {
             !rules.iter().any(|rule| rule.is_for(&self.caller, &self.port) && rule.admits(method, path))
@@ -126,7 +126,7 @@ impl InboundCall {
         !mesh.report_only && self.rules(mesh).is_some_and(is_unruled) && self.permission(mesh) < Permission::Everything
     }
 
-    /// Reports a connection or a request that no rule allows. Returns true if it may pass all the same.
+    /// Reports a connection or request that no rule allows. Returns true if it may proceed anyway, in report-only mode.
     fn deny(&self, proxy: &Proxy, mesh: &MeshTable, request: Option<(&str, &str)>) -> bool {
         let mut rule = Allow::everything(self.caller.clone());
         if let Some((method, path)) = request {
@@ -140,7 +140,7 @@ impl InboundCall {
     }
 }
 
-/// Returns a pattern for the first part of a path, if it is a plain word. The rest often holds ids and tokens.
+/// Returns a pattern for the first path segment, if it is a plain word. Later segments often hold IDs and tokens.
 fn path_prefix_pattern(path: &str) -> Option<String> {
     let rest = path.strip_prefix('/')?;
     let (first, more) = rest.split_once('/').map_or((rest, ""), |(first, _)| (first, "/*"));

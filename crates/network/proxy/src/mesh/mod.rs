@@ -1,8 +1,8 @@
 //! The mesh: a replica calls an address of its own node (`outbound`), whose proxy opens a `tunnel` to the proxy on the node of the called
 //! replica (`inbound`).
 //!
-//! The first proxy finds out who calls (`caller`), and shows that service's certificate. The second one applies the rules. Each of them
-//! reads HTTP only if it has to: to choose a replica for each request, or to check methods and paths.
+//! The first proxy identifies the calling service (`caller`), and presents its certificate. The second one enforces the policy. They parse
+//! HTTP only when needed: for per-request load balancing, or to check methods and paths.
 
 mod caller;
 mod inbound;
@@ -20,5 +20,5 @@ pub(crate) use table::{Identities, Identity, MeshTable};
 pub(crate) use traffic::report_traffic;
 pub(crate) use tunnel::{NotConnected, open_tunnel};
 
-/// The longest wait for a table with something that the agent is about to tell.
+/// The timeout for a config update that the agent is expected to write shortly.
 pub(crate) const CONFIG_LAG_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(2);

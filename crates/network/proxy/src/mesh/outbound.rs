@@ -1,4 +1,4 @@
-//! The connections that the replicas of this node open.
+//! Outbound mesh connections from local replicas.
 
 use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::replica::Load;
 use crate::table::Table;
 use crate::worker::Proxy;
 
-/// Returns the address of the mesh that a program has connected to; `None` if it is no such address.
+/// Returns the original destination of a connection; `None` if it is not a mesh address.
 pub(crate) fn dialled_address(socket: &TcpStream, mesh: &MeshTable) -> Option<SocketAddrV4> {
     let address = match socket.local_addr().ok()? {
         _ if mesh.is_redirected => rustix::net::sockopt::ip_original_dst(socket).ok()?,
@@ -27,7 +27,7 @@ pub(crate) fn dialled_address(socket: &TcpStream, mesh: &MeshTable) -> Option<So
     mesh.is_balanced(address).map(|_| address)
 }
 
-/// Leads a connection to the replica or the replicas that `target` stands for.
+/// Forwards a connection to the replica or replicas behind `target`.
 pub(crate) async fn serve_outbound(proxy: Arc<Proxy>, socket: TcpStream, target: SocketAddrV4, slot: Slot) {
     let caller = caller::identify(&proxy, &socket).await;
     if caller.is_none()
@@ -36,7 +36,7 @@ pub(crate) async fn serve_outbound(proxy: Arc<Proxy>, socket: TcpStream, target:
         proxy.denials.add_unknown_caller(service);
     }
     allow_backpressure(&socket);
-    // Without the boxes, each connection would need room for both kinds.
+    // Without boxing, each connection's future would be large enough for both branches.
     if proxy.table().mesh.is_balanced(target) == Some(true) {
         let role = Role::Outbound { caller: caller.map(|caller| caller.name.clone()), target };
         Box::pin(http::serve_plain(proxy, socket, slot, role)).await;
@@ -47,7 +47,7 @@ pub(crate) async fn serve_outbound(proxy: Arc<Proxy>, socket: TcpStream, target:
     }
 }
 
-/// Passes the bytes of a connection through a tunnel of its own.
+/// Relays a connection as opaque TCP through a dedicated tunnel.
 async fn serve_bytes(proxy: &Proxy, mut socket: TcpStream, caller: Arc<Identity>, target: SocketAddrV4) {
     let Some((load, mut tunnel)) = Box::pin(connect(proxy, &caller, target)).await else { return reset(&socket) };
     // A long connection must not keep old certificates in memory.

@@ -1,4 +1,4 @@
-//! The proxy's response to its configuration: the sockets that it opens for it, and the file that tells the agent.
+//! Applies each mesh config: opens its listeners, and writes the status report for the agent.
 
 use std::collections::VecDeque;
 use std::io;
@@ -14,17 +14,17 @@ use tokio::task::JoinHandle;
 use super::sockets::OwnSockets;
 use crate::worker::Proxy;
 
-/// The time for which the same call is not reported again.
+/// The window in which duplicate denials are suppressed.
 const DEDUP_WINDOW: Duration = Duration::from_secs(600);
-/// The most calls that are reported within that time, in all and of one caller to one service.
+/// The maximum number of denials reported per window: in total, and per caller and service.
 const MAX_DENIALS: (usize, usize) = (500, 10);
 
-/// The calls that no rule has allowed lately.
+/// Recently denied calls.
 #[derive(Default)]
 pub(crate) struct Denials {
     calls: Mutex<VecDeque<(Instant, DeniedCall)>>,
     changed: Notify,
-    /// The time of the last line about a caller that is no service.
+    /// The time of the last log line about an unidentified caller.
     last_unknown_caller: Mutex<Option<Instant>>,
 }
 

@@ -21,7 +21,7 @@ pub(super) struct OwnSockets {
 }
 
 impl OwnSockets {
-    /// Listens at exactly the addresses of `mesh`. Returns a message for the operator if one of them is not to be had.
+    /// Listens on exactly the addresses of `mesh`. Returns a message for the operator if one cannot be bound.
     pub(super) fn sync(&mut self, proxy: &Arc<Proxy>, mesh: &MeshTable) -> Option<String> {
         let desired = mesh.listening_addresses();
         self.open.extract_if(.., |address, _| !desired.contains(address)).for_each(|(_, task)| task.abort());

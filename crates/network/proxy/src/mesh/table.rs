@@ -1,4 +1,4 @@
-//! The settings of the mesh in the form that connections use.
+//! The mesh config, indexed for lookups by connections.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{Ipv4Addr, SocketAddrV4};
@@ -20,7 +20,7 @@ pub(crate) struct Identities {
     pub(super) config: Option<Revision>,
 }
 
-/// A service of this node, with the means to prove that.
+/// A local service with its mTLS credentials.
 pub(crate) struct Identity {
     pub(crate) name: ServiceName,
     pub(super) local: LocalService,
@@ -44,13 +44,13 @@ pub(crate) struct MeshTable {
 struct Target {
     service: ServiceName,
     addresses: MeshAddresses,
-    /// The replicas, by the port that stands for theirs.
+    /// The replicas, by virtual port.
     ports: BTreeMap<u16, Replicas>,
 }
 
 struct Replicas {
     any: Balancer,
-    /// Each one alone, by its address.
+    /// The individual replicas, by their own mesh address.
     single: BTreeMap<Ipv4Addr, Arc<Replica>>,
 }
 
@@ -104,12 +104,12 @@ impl MeshTable {
         is_own.then_some((&target.addresses, target.ports.get(&address.port())?))
     }
 
-    /// Returns the service that an address of the mesh stands for.
+    /// Returns the service behind a mesh address.
     pub(super) fn service_at(&self, address: SocketAddrV4) -> Option<&ServiceName> {
         self.targets.range(..=*address.ip()).next_back().map(|(_, target)| &target.service)
     }
 
-    /// Returns true if the requests for an address are balanced; `None` if it stands for no service.
+    /// Returns true if an address uses per-request load balancing; `None` if it belongs to no service.
     pub(super) fn is_balanced(&self, address: SocketAddrV4) -> Option<bool> {
         self.find(address).map(|(addresses, _)| addresses.is_balanced)
     }
@@ -127,7 +127,7 @@ impl MeshTable {
 
     /// Returns the addresses that the proxy must listen at by itself.
     pub(super) fn listening_addresses(&self) -> BTreeSet<SocketAddrV4> {
-        /// The addresses beyond those in use. A program may hear of a new replica a moment before the proxy does.
+        /// Extra addresses to listen on. A caller may discover a new replica just before the proxy does.
         const SPARE_ADDRESSES: u32 = 2;
         let mut all = BTreeSet::new();
         if !self.is_redirected {

@@ -1,4 +1,4 @@
-//! The count of the bytes in the tunnels that this node's services have opened, and the file that tells the agent their rates.
+//! Counts the bytes in outbound tunnels, and reports their rates to the agent through a file.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 
 /// The time between two writes of the file.
 const REPORT_INTERVAL: Duration = Duration::from_secs(2);
-/// The time in seconds after which earlier traffic has decayed to 37 % of its weight in a rate.
+/// The time constant of the rate's moving average, in seconds: older traffic decays to 37 % in this time.
 const DECAY_SECS: f64 = 20.0;
 /// The bytes per second below which a flow is not listed.
 const MIN_RATE: f64 = 1_024.0;

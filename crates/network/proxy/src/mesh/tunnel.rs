@@ -1,5 +1,4 @@
-//! The connection between two proxies: TLS 1.3 with a certificate on both sides, one byte from the called side, and then the bytes of
-//! the programs.
+//! The tunnel between two proxies: mTLS (TLS 1.3), one status byte from the server side, and then the application's bytes.
 
 use std::io;
 use std::sync::Arc;
@@ -16,10 +15,10 @@ use super::traffic::CountedSocket;
 use crate::read_to_end::ReadToEnd;
 use crate::replica::Replica;
 
-/// The longest time from the connection to that byte.
+/// The timeout from connecting until the status byte arrives.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The values of that byte. Without it, a caller could not know if a replica has seen its request.
+/// The values of the status byte. Without it, a caller could not know whether a replica has seen its request.
 pub(super) const CONNECTED: u8 = 0;
 pub(super) const DENIED: u8 = 1;
 pub(super) const UNREACHABLE: u8 = 2;
@@ -59,7 +58,7 @@ pub(crate) async fn open_tunnel(
     Err(NotConnected::Unreachable)
 }
 
-/// Passes bytes between a program and a tunnel, until both have ended their halves or `until` returns.
+/// Copies bytes between an application and a tunnel, until both directions are closed or `until` completes.
 pub(super) async fn relay(
     program: &mut TcpStream,
     tunnel: &mut (impl AsyncRead + AsyncWrite + Unpin),
@@ -78,12 +77,12 @@ pub(super) async fn relay(
     }
 }
 
-/// Makes the end of a connection an error for the program, which must not take a part of the bytes for all.
+/// Makes closing the socket send a TCP reset, so that the application cannot mistake a truncated stream for a complete one.
 pub(super) fn reset(socket: &TcpStream) {
     let _ = sockopt::set_socket_linger(socket, Some(Duration::ZERO));
 }
 
-/// Lets the other end of a socket pause its reading for as long as it likes, as it could without the mesh.
+/// Lets the peer stop reading indefinitely, as it could without the mesh.
 pub(super) fn allow_backpressure(socket: &TcpStream) {
     let _ = sockopt::set_tcp_user_timeout(socket, 0);
 }
