@@ -142,12 +142,12 @@ impl Agent {
         self.api
     }
 
-    /// Returns the address on which it answers DNS, if it does.
+    /// Returns the address of the DNS server, if enabled.
     pub fn dns(&self) -> Option<SocketAddr> {
         self.dns.as_ref().map(DnsServer::address)
     }
 
-    /// Waits until the agent's work ends unexpectedly, because of a bug. Only a new agent helps then.
+    /// Waits until the agent's main task exits unexpectedly because of a bug. The agent must then be restarted.
     pub async fn failed(&mut self) -> AgentError {
         let _ = (&mut self.work).await;
         AgentError::Failed
@@ -177,7 +177,7 @@ async fn bind(dirs: &DataDir, address: SocketAddr) -> Result<TcpListener, AgentE
     TcpListener::bind(address).await.map_err(|source| AgentError::Listen { address, source })
 }
 
-/// Returns a random start for the rotation of equal DNS records, so that each node and each start begins with another one.
+/// Returns a random offset for DNS round-robin, so that it differs between nodes and restarts.
 fn seed() -> u64 {
     RandomState::new().build_hasher().finish()
 }
@@ -205,7 +205,7 @@ async fn lock(dirs: &DataDir) -> Result<File, AgentError> {
     loop {
         match file.try_lock() {
             Ok(()) => return Ok(file),
-            // If an agent was killed while it started a process, the child holds the lock until it executes another program.
+            // If an agent was killed between fork and exec, its child holds the lock until the exec.
             Err(TryLockError::WouldBlock) if tries > 0 => tokio::time::sleep(LOCK_RETRY_DELAY).await,
             Err(TryLockError::WouldBlock) => return Err(AgentError::Running { directory: dirs.root().into() }),
             Err(TryLockError::Error(source)) => return Err(directory(dirs.root(), source)),

@@ -29,30 +29,30 @@ pub struct AgentConfig {
     pub address: Host,
     /// The address of the agent's own API, which only servers use; port 0 takes a free one.
     pub listen: SocketAddr,
-    /// The address at which anybody can scrape the node's metrics; `None` leaves that to the servers.
+    /// The address of an unauthenticated metrics endpoint; with `None`, metrics are only available through the servers.
     pub metrics: Option<SocketAddr>,
     /// The resources of the machine.
     pub capacity: Capacity,
     /// The working directory of `exec` programs; without one, each replica has its own.
     pub exec_dir: Option<PathBuf>,
-    /// The Nix program and the store that `nix` units run from.
+    /// The Nix executable and the store that `nix` units run from.
     pub nix: NixConfig,
     /// The binary caches from which missing closures are fetched.
     pub sources: Sources,
     /// The settings for exchanging closures with other nodes; `None` turns that off.
     pub exchange: Option<ExchangeConfig>,
-    /// The variables that every program gets, such as `PATH`. The agent's own environment is not passed on.
+    /// The environment variables that every replica gets, such as `PATH`. The agent's own environment is not inherited.
     pub base_env: BTreeMap<String, String>,
     /// The users that services run as.
     pub users: ServiceUsers,
-    /// The command that ends in [`crate::shim_main`]: a program and its hidden subcommand, such as `/proc/self/exe shim`. It must
-    /// work from any working directory.
+    /// The command that invokes [`crate::shim_main`]: an executable and its hidden subcommand, such as `/proc/self/exe shim`. It must work
+    /// from any working directory.
     pub shim_command: Vec<OsString>,
     /// Renders the templates of replicas' files.
     pub templates: TemplateWorker,
     /// True if secrets may be kept on disk when the machine has no in-memory file system. Only for clusters of one machine.
     pub secrets_on_disk: bool,
-    /// The durations that control the agent.
+    /// The agent's timeouts and intervals.
     pub timings: Timings,
     /// The limits for the logs that are kept of each replica.
     pub log: LogLimits,

@@ -68,7 +68,7 @@ pub enum AgentError {
         #[source]
         source: io::Error,
     },
-    /// The kernel gave the agent no timer.
+    /// A timerfd cannot be created.
     #[error("cannot create a timer: {0}; check the open file limit (`ulimit -n`)")]
     Timer(#[source] io::Error),
     /// The DNS server cannot start.

@@ -1,8 +1,8 @@
-//! The node agent: starts, watches, health-checks and stops the replicas of one node as its plan says.
+//! The node agent: starts, monitors, health-checks and stops the replicas of one node according to its node config.
 //!
-//! An [`Agent`] follows its node's generation, keeps the newest one on disk and uses that while no server answers. Each replica
-//! runs under its own supervisor ([`shim_main`]), so it outlives the agent, and the next agent adopts it. `core` decides what to do
-//! next without touching processes or clocks; the other modules carry that out.
+//! An [`Agent`] watches its node's generation, and persists the newest one for use while no server is reachable. Each replica runs under
+//! its own supervisor ([`shim_main`]), so it survives an agent restart and is then adopted. `core` holds the pure reconciliation logic; the
+//! other modules execute its decisions.
 //!
 //! # Words
 //!

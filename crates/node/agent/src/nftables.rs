@@ -7,7 +7,7 @@ use std::time::Duration;
 use icefield_runtime::driver::sandbox::run_tool;
 use rustix::fs::{MemfdFlags, memfd_create};
 
-/// Runs a script with the program `nft`, as one transaction. It blocks.
+/// Runs an `nft` script as one transaction. It blocks.
 pub(crate) fn apply(nft: &Path, script: &str) -> io::Result<()> {
     let mut file = File::from(memfd_create("rules", MemfdFlags::CLOEXEC)?);
     file.write_all(script.as_bytes())?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 use tokio::process::Command;
 use tokio::time::timeout;
 
-/// The way in which an ending agent treats its replicas.
+/// The fate of the replicas when the agent shuts down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shutdown {
     /// The replicas go on, and the next agent adopts them.

@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 use super::clock::{Clock, Deadline};
 use super::step::Step;
 
-/// The number of times that a step is tried before the attempt goes back or fails.
+/// The number of tries of a step before the attempt rolls back or fails.
 const MAX_TRIES: u32 = 3;
 
-/// An attempt to activate a system, as it is kept on disk.
+/// The persistent state of an attempt to activate a system.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Attempt {
     /// The system to activate.
@@ -24,14 +24,14 @@ pub(super) struct Attempt {
     boot: String,
     /// The system to go back to; known from [`Step::SetProfile`] on.
     pub(super) before: Option<PreviousSystem>,
-    /// True if the machine must be restarted for it.
+    /// True if the activation requires a reboot.
     pub(super) restart: bool,
     /// The replicas that were healthy before the change, and must be healthy after it.
     #[serde(rename = "served")]
     pub(super) healthy_before: BTreeSet<ReplicaId>,
     /// The number of earlier tries of the current step.
     pub(super) tries: u32,
-    /// The time by which the system must be confirmed; later, the time by which the node must have gone back.
+    /// The deadline for confirming the system, and later for completing the rollback.
     deadline: Option<Deadline>,
     /// The time at which the confirmation began.
     pub(super) since: Uptime,
@@ -54,9 +54,9 @@ pub(super) struct MachineState {
     pub(super) profile: Option<PreviousSystem>,
     /// The system that is running.
     pub(super) running: Option<StorePath>,
-    /// The system that the machine was started with.
+    /// The system that the machine booted.
     pub(super) booted: Option<StorePath>,
-    /// True if the wanted system can only be activated by restarting the machine.
+    /// True if the desired system can only be activated by a reboot.
     pub(super) requires_reboot: bool,
     /// The replicas that are healthy.
     pub(super) healthy: BTreeSet<ReplicaId>,
@@ -125,7 +125,7 @@ impl Attempt {
         }
     }
 
-    /// Returns the time that the current action may take.
+    /// Returns the timeout for the current action.
     pub(super) fn action_timeout(&self, clock: &Clock) -> Millis {
         let whole = self.desired.confirm;
         match &self.deadline {
@@ -134,8 +134,8 @@ impl Attempt {
         }
     }
 
-    /// Records the result of the step's action. A restart of the machine ends this agent: if the agent is still there after the
-    /// deadline, the restart has failed.
+    /// Records the result of the step's action. A reboot terminates the agent, so if it is still running after the deadline, the reboot has
+    /// failed.
     pub(super) fn on_result(&mut self, result: Result<(), String>, machine: &MachineState, clock: &Clock) {
         match (self.step, result) {
             (Step::Fetch, Ok(())) => self.set_step(Step::Verify),
@@ -177,7 +177,7 @@ impl Attempt {
         }
     }
 
-    /// Continues from a step that waits, if its condition is met or its time is over.
+    /// Advances a waiting step if its condition is met or its deadline has passed.
     pub(super) fn advance(&mut self, machine: &MachineState, clock: &Clock) {
         match self.step {
             Step::AwaitDrain if self.desired.drained || !self.restart => {
@@ -198,7 +198,7 @@ impl Attempt {
         }
     }
 
-    /// Records if the node has been well for long enough. An error says why it is not well.
+    /// Records whether the node has been healthy for long enough. An error gives the reason why it is unhealthy.
     pub(super) fn on_health(&mut self, health: Result<bool, String>, machine: &MachineState, clock: &Clock) {
         if self.step != Step::Confirm {
             return;
@@ -217,8 +217,8 @@ impl Attempt {
         }
     }
 
-    /// Makes room for an attempt at another system. A change that is not confirmed yet is reverted first. Returns true once the
-    /// other attempt can begin.
+    /// Abandons this attempt in favour of another system, first rolling back any unconfirmed change. Returns true once the next attempt can
+    /// begin.
     pub(super) fn supersede(&mut self, machine: &MachineState, clock: &Clock) -> bool {
         if self.step.is_unconfirmed() {
             self.roll_back("superseded by another system before it was confirmed".into(), machine, clock);
@@ -226,7 +226,7 @@ impl Attempt {
         self.step.is_before_the_switch() || self.step.state().is_final()
     }
 
-    /// Continues an attempt of an earlier agent, possibly after a restart of the machine.
+    /// Resumes an attempt after an agent restart or a reboot.
     pub(super) fn resume(&mut self, machine: &MachineState, clock: &Clock) {
         let restarted = self.boot != clock.boot;
         self.boot.clone_from(&clock.boot);
@@ -288,7 +288,7 @@ impl Attempt {
         let Some(before) = &self.before else {
             return self.fail(format!("{reason}; no previous system to roll back to"));
         };
-        // If the previous system still runs, or runs again, no further restart is needed.
+        // If the previous system is already running, no further reboot is needed.
         self.restart &= machine.running.as_ref() != Some(&before.system);
         self.reason = reason;
         self.deadline = Some(Deadline::after(clock, self.desired.confirm));

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// The current time, in a form that is still useful after a restart of the machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Clock {
-    /// The time by the machine's clock.
+    /// The wall-clock time.
     pub(super) wall: Timestamp,
     /// The machine's boot id.
     pub(super) boot: String,
@@ -13,14 +13,14 @@ pub(super) struct Clock {
     pub(super) uptime: Uptime,
 }
 
-/// The time by which something must be done.
+/// A deadline that survives a reboot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Deadline {
     /// The machine's boot id when this was set. With another boot id, `wall` counts instead of `uptime`.
     boot: String,
     /// The time since the machine's start.
     uptime: Uptime,
-    /// The same time by the machine's clock.
+    /// The same deadline in wall-clock time.
     wall: Timestamp,
 }
 

@@ -7,7 +7,7 @@ use tokio::process::Command;
 
 use super::host::SystemConfig;
 
-/// The time that one query of the store may take.
+/// The timeout for a Nix store query.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Returns all store paths that `system` consists of, with their sizes in bytes; `None` if it is not in the store.

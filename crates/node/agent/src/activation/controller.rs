@@ -24,9 +24,9 @@ use crate::exchange::Exchange;
 const CONTACT_TIMEOUT: Millis = Millis::new(10_000);
 /// The interval at which a step that waits for the machine or its confirmation is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The interval at which an active system is checked for changes.
+/// The interval at which an active system is checked for drift.
 const DRIFT_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// The pause before a failed action is repeated.
+/// The delay before a failed action is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The minimum time between two attempts to restore the running system.
 const DRIFT_CORRECTION_INTERVAL: Duration = Duration::from_secs(60);
@@ -53,11 +53,11 @@ pub struct Activation {
     attempt: Option<Attempt>,
     /// The attempt as it is on disk.
     saved: Option<Attempt>,
-    /// The step and its try whose action has been carried out. The activation now waits for its effect.
+    /// The step and try whose action was last executed. The activation is waiting for it to take effect.
     executed: Option<(Step, u32)>,
-    /// The time since which the node has been well.
+    /// The time since which the node has been healthy.
     healthy_since: Option<Uptime>,
-    /// The progress of the confirmation, or the reason why the node is not well.
+    /// The progress of the confirmation, or the reason why the node is unhealthy.
     confirmation: String,
     /// The last result of the base's health check, and the time of that check.
     last_check: Option<(Instant, Result<(), NodeProblem>)>,
@@ -69,7 +69,7 @@ pub struct Activation {
 }
 
 impl Activation {
-    /// Continues with what an earlier agent left in its directory `data`.
+    /// Restores the activation state from the data directory `data`.
     ///
     /// # Errors
     /// The directory cannot be written to.
@@ -150,7 +150,7 @@ impl Activation {
         }
     }
 
-    /// Waits for a switch that an earlier agent started as an independent process. It is killed if it takes too long.
+    /// Waits for a detached switch that a previous agent started, and kills it on timeout.
     async fn await_switch(&self, reports: &watch::Sender<SystemReport>) {
         let (machine, clock) = self.observe(&BTreeSet::new());
         let action_timeout = self.attempt.as_ref().map(|attempt| attempt.action_timeout(&clock)).unwrap_or_default().duration();
@@ -170,7 +170,7 @@ impl Activation {
         (MachineState { healthy: healthy.clone(), ..self.host.state(desired) }, self.host.clock())
     }
 
-    /// Begins an attempt for the wanted system, once the previous attempt is out of the way.
+    /// Begins an attempt for the desired system, once the previous attempt has finished or rolled back.
     fn begin_attempt(&mut self, input: &ActivationInput, machine: &MachineState, clock: &Clock) {
         let Some(desired) = &input.desired else { return };
         if let Some(attempt) = &mut self.attempt {
@@ -223,7 +223,7 @@ impl Activation {
         let limit = attempt.action_timeout(&self.host.clock()).duration();
         let result = tokio::select! {
             result = self.host.execute(change, limit) => result,
-            // An attempt that has changed nothing yet gives way to another one at once.
+            // An attempt that has changed nothing yet can be superseded immediately.
             gone = superseded(input, attempt), if step.is_before_the_switch() => return !gone,
         };
         let result = result.or_else(|error| without_unrelated_units(error, attempt));
@@ -251,7 +251,7 @@ impl Activation {
         }
     }
 
-    /// Continues with a step that waits, and checks an active system.
+    /// Advances a waiting step, and checks an active system for drift.
     async fn advance(&mut self, input: &ActivationInput, contact: Uptime) {
         let (machine, clock) = self.observe(&input.healthy);
         let Some(attempt) = &mut self.attempt else { return };
@@ -352,7 +352,7 @@ impl Activation {
     }
 }
 
-/// Returns the error of a change, unless it only says that units have failed which the new system has left as they were.
+/// Returns the error of a change, unless it only reports failed systemd units that the new system did not touch.
 fn without_unrelated_units(error: HostError, attempt: &Attempt) -> Result<(), HostError> {
     let HostError::UnitsFailed(mut units) = error else { return Err(error) };
     tracing::warn!(?units, "systemd units failed during the switch");
@@ -362,7 +362,7 @@ fn without_unrelated_units(error: HostError, attempt: &Attempt) -> Result<(), Ho
     if units.is_empty() { Ok(()) } else { Err(HostError::UnitsFailed(units)) }
 }
 
-/// Checks that a server answers, and that the replicas that were healthy before are healthy again.
+/// Checks that a server is reachable, and that all previously healthy replicas are healthy again.
 fn check_node(attempt: &Attempt, input: &ActivationInput, contact: Uptime, clock: &Clock) -> Result<(), NodeProblem> {
     if contact < attempt.since || clock.uptime - contact > CONTACT_TIMEOUT {
         return Err(NodeProblem::NoServer);
@@ -374,7 +374,7 @@ fn check_node(attempt: &Attempt, input: &ActivationInput, contact: Uptime, clock
     }
 }
 
-/// The reason why a node is not well after a change.
+/// The reason why a node is unhealthy after a change.
 #[derive(Debug, Clone, thiserror::Error)]
 enum NodeProblem {
     #[error("no server is reachable")]

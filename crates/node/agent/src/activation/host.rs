@@ -34,10 +34,10 @@ pub struct SystemConfig {
     pub environment: BTreeMap<String, String>,
     /// The binary caches from which systems are fetched, and the keys whose signatures are trusted.
     pub sources: Sources,
-    /// The command that starts `switch-to-configuration`, so that this goes on when it restarts the agent. It must pass on its
-    /// standard input and output. May be empty.
+    /// The wrapper that runs `switch-to-configuration` detached, so that it survives restarting the agent. It must forward stdin and
+    /// stdout. May be empty.
     pub switch: Vec<String>,
-    /// The command that restarts the machine.
+    /// The command that reboots the machine.
     pub reboot: Vec<String>,
     /// The file with the machine's boot id: `/proc/sys/kernel/random/boot_id`.
     pub boot_id: PathBuf,
@@ -47,21 +47,21 @@ pub struct SystemConfig {
 #[derive(Debug)]
 pub(super) struct Host {
     config: SystemConfig,
-    /// A link that keeps the fetched system in the store until the profile does.
+    /// A GC root that protects the fetched system until the profile does.
     root: PathBuf,
     /// Fetches systems from other nodes, if this node does that.
     pub(super) exchange: Option<Arc<Exchange>>,
     /// The standard input of every command. It identifies commands that have outlived their agent.
     input: PathBuf,
-    /// The same for a switch that is meant to outlive its agent.
+    /// The stdin of a detached switch, which is meant to outlive its agent.
     detached_input: PathBuf,
     /// The output of the last switch. It is a file because the switch may outlive the agent, and nobody would read a pipe then.
     switch_output: PathBuf,
 }
 
 impl Host {
-    /// Prepares changes to the machine, with the agent's directory `data` for their files. It kills all commands that earlier agents
-    /// left behind, except a switch that runs independently.
+    /// Creates the host, with its files in the data directory `data`. Kills all commands orphaned by previous agents, except a detached
+    /// switch.
     pub(super) fn new(config: SystemConfig, data: &Path) -> io::Result<Self> {
         let file = |name: &str| {
             let path = data.join(name);
@@ -76,12 +76,12 @@ impl Host {
         Ok(Self { config, root, exchange: None, input, detached_input, switch_output })
     }
 
-    /// True if a switch is running independently of an agent.
+    /// True if a detached switch is running.
     pub(super) fn is_switching(&self) -> bool {
         orphans::any(&self.detached_input)
     }
 
-    /// Kills a switch that runs independently.
+    /// Kills a detached switch.
     pub(super) fn kill_switch(&self) {
         orphans::kill_all(&self.detached_input);
     }
@@ -91,7 +91,7 @@ impl Host {
         Clock { wall: unix_time(), boot: boot.trim().to_owned(), uptime: Uptime::now() }
     }
 
-    /// Returns the current state. `desired` is the system that may need a restart. The health of replicas is not known here.
+    /// Returns the current state, including whether `desired` requires a reboot. Replica health is not known here.
     pub(super) fn state(&self, desired: Option<&StorePath>) -> MachineState {
         let booted = self.config.run.join("booted-system");
         MachineState {
@@ -288,7 +288,7 @@ pub(super) enum HostError {
     Spawn { program: String, source: io::Error },
     #[error("{program} timed out after {} ms", limit.as_millis())]
     TimedOut { program: String, limit: Duration },
-    /// The command ended with an error. `output` is the last line that it wrote.
+    /// The command failed. `output` is its last line of output.
     #[error("{program} failed with {status}{}{output}", if output.is_empty() { "" } else { ": " })]
     Failed { program: String, status: ExitStatus, output: String },
     /// The system is active, but these units have failed.
@@ -304,7 +304,7 @@ fn words(words: &[&str]) -> Vec<String> {
     words.iter().map(|word| (*word).to_owned()).collect()
 }
 
-/// Returns the store path that a link finally leads to.
+/// Resolves a symlink to its store path.
 fn resolve_link(link: &Path) -> Option<StorePath> {
     StorePath::new(fs::canonicalize(link).ok()?.to_str()?).ok()
 }

@@ -1,8 +1,8 @@
-//! Brings a node to the NixOS system that its plan names, and back to the previous one if the new one does not work.
+//! Activates the NixOS system in the node config, and rolls back if the new system is unhealthy.
 //!
-//! `attempt` decides: a state machine that uses no files or processes. Each step is on disk before it is carried out, and can be
-//! repeated, so the next agent continues if this one is killed. `host` is the real machine: its store, its profile, and the
-//! commands that change them. `controller` connects the two.
+//! `attempt` is a pure state machine. Each step is idempotent and persisted before it is executed, so a restarted agent resumes where the
+//! last one was killed. `host` is the real machine: its store, its profile, and the commands that change them. `controller` connects the
+//! two.
 //!
 //! ```text
 //! fetch ─▶ verify ─▶ (await drain) ─▶ set profile ─▶ switch ─▶ (reboot) ─▶ confirm ─▶ active

@@ -8,10 +8,10 @@ pub(super) fn any(lock: &Path) -> bool {
     readers(lock).next().is_some()
 }
 
-/// Kills the processes that an earlier agent started and left behind: those whose standard input is the file `lock`.
+/// Kills the processes orphaned by a previous agent: those whose stdin is the file `lock`.
 pub(super) fn kill_all(lock: &Path) {
     for pid in readers(lock) {
-        // The process id may have been reused, but it cannot be any more once there is a handle. So the input is checked again.
+        // The PID may have been reused before the pidfd was opened, so check stdin again.
         if let Ok(process) = pidfd_open(pid, PidfdFlags::empty())
             && reads(pid, lock)
         {

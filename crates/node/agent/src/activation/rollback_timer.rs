@@ -7,7 +7,7 @@ use icefield_runtime::data::record;
 
 use super::attempt::Attempt;
 
-/// The time after the agent's own deadline that it has for its own rollback, in seconds.
+/// The grace period after the agent's deadline in which it can roll back by itself, in seconds.
 const MARGIN: u64 = 120;
 
 #[derive(Debug)]
@@ -26,7 +26,7 @@ impl RollbackTimer {
             Some(request) => icefield_fs::write_private(&self.request, request.as_bytes()),
             None => {
                 record::delete(&self.request).map_err(io::Error::other)?;
-                // After a power cut, the order would roll back a confirmed system.
+                // If the request reappeared after a power cut, it would roll back a confirmed system.
                 self.request.parent().map_or(Ok(()), |directory| fs::File::open(directory)?.sync_all())
             }
         }

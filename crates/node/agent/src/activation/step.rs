@@ -1,7 +1,7 @@
 use icefield_api::SystemState;
 use serde::{Deserialize, Serialize};
 
-/// A step in activating a system. It is saved to disk before its action is carried out, and the action can be repeated.
+/// A step in activating a system. It is persisted before its action is executed, and the action is idempotent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Step {
@@ -9,23 +9,23 @@ pub(super) enum Step {
     Fetch,
     /// Verify the hashes of all its store paths.
     Verify,
-    /// Wait until the machine may be restarted.
+    /// Wait until the node is drained and may reboot.
     AwaitDrain,
     /// Set the profile to the system.
     SetProfile,
-    /// Switch to the system, or make the machine start with it the next time.
+    /// Switch to the system, or make it the boot default.
     Switch,
-    /// Restart the machine.
+    /// Reboot the machine.
     Reboot,
-    /// Wait until the node has been well for a while.
+    /// Wait until the node has been healthy for a while.
     Confirm,
     /// The system is active and confirmed.
     Active,
     /// Set the profile back to the previous system.
     RestoreProfile,
-    /// Switch back to the previous system, or make the machine start with it the next time.
+    /// Switch back to the previous system, or make it the boot default.
     SwitchBack,
-    /// Restart the machine to go back.
+    /// Reboot into the previous system.
     RebootBack,
     /// The previous system is active again.
     RolledBack,

@@ -34,7 +34,7 @@ fn desired(letter: char) -> PlannedSystem {
 struct Model {
     profile: Option<PreviousSystem>,
     running: StorePath,
-    /// The system that the machine starts with the next time.
+    /// The boot default.
     next: StorePath,
     has: BTreeSet<StorePath>,
     other_kernel: bool,
@@ -118,7 +118,7 @@ fn run(model: &mut Model, attempt: &mut Attempt, mut fails: impl FnMut(Step) -> 
             model.execute(&action);
         }
         if model.boots != boots {
-            // The restart has ended the agent.
+            // The reboot terminated the agent.
             attempt.resume(&model.state(), &model.clock());
         } else {
             attempt.on_result(result, &model.state(), &model.clock());

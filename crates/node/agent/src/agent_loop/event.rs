@@ -25,13 +25,13 @@ pub(crate) enum AgentEvent {
     HealthChecked(CheckedRun),
     /// The templates of a replica's files were rendered.
     FilesRendered(RenderedFiles),
-    /// A server has answered a heartbeat with news.
+    /// A heartbeat response contains changes.
     HeartbeatAcked(AckedHeartbeat),
-    /// A server has sent another generation than the agent's.
+    /// A server has sent a different generation.
     GenerationOffered(Box<TracedGeneration>),
     /// A server has sent secrets.
     SecretsReceived(NodeSecrets),
-    /// A request has changed volumes, or which replicas must not run for now.
+    /// A request has changed volumes or the set of held replicas.
     VolumesChanged,
     /// The volumes on the disk were prepared and listed.
     VolumesScanned(io::Result<Scan>),
@@ -43,11 +43,11 @@ pub(crate) enum AgentEvent {
     UnitPrepared(PreparedUnit),
     /// The volumes that exceed their sizes have changed.
     VolumesMeasured(Oversized),
-    /// The firewall has other rules, or cannot be written.
+    /// The firewall rules were updated, or the update failed.
     FirewallChanged(FirewallState),
-    /// The reason why the agent is not the machine's name server; `None` if it is again.
+    /// The error from registering the agent in `resolv.conf`; `None` once that succeeds again.
     ResolvConfChanged(Option<String>),
-    /// The mesh has progressed.
+    /// The mesh state has changed.
     MeshChanged(MeshState),
     /// Output was sent to a log sink, or could not be.
     LogSinkReported(SinkReport),

@@ -1,4 +1,4 @@
-//! The part of the agent's loop that updates the files of running replicas, and their units of systemd.
+//! Updates the config files and systemd units of running replicas.
 
 use std::fmt::Display;
 
@@ -14,7 +14,7 @@ use crate::files::{RenderedFile, send_reload_signal, write_changed};
 use crate::replica::Run;
 
 impl AgentLoop {
-    /// Schedules a check of the files of all running replicas. Changes that come until then are written together.
+    /// Schedules a debounced check of the files of all running replicas.
     pub(super) fn schedule_file_check(&mut self) {
         self.reloads.schedule_check(self.now() + self.config.timings.file_debounce);
     }
@@ -75,7 +75,7 @@ impl AgentLoop {
         }
     }
 
-    /// Writes the changed files of a running replica, then signals or restarts it as its files ask for.
+    /// Writes the changed files of a running replica, then signals or restarts it according to their reload actions.
     fn write_files(&mut self, id: &ReplicaId, files: &[RenderedFile]) {
         let Some(run) = self.runs.get(id) else { return };
         let reloads = match write_changed(id, files, run.spec.access()) {
@@ -93,7 +93,7 @@ impl AgentLoop {
         }
     }
 
-    /// Reports the reason for which a running replica keeps the files that it has.
+    /// Reports why the files of a running replica were not updated.
     fn keep_files(&mut self, id: &ReplicaId, reason: &dyn Display) {
         self.state.set_message(id, Some(format!("{reason}; keeping the last good version")));
     }
@@ -125,7 +125,7 @@ impl AgentLoop {
         }
     }
 
-    /// Periodically restores units that somebody changed, and rotates their logs, which systemd lets grow without limit.
+    /// Periodically corrects drift in systemd units, and rotates their logs, which systemd lets grow without limit.
     pub(super) fn check_units(&mut self) {
         let now = self.now();
         let any = self.runs.iter().any(|(_, run)| run.spec.units.is_some());
@@ -143,7 +143,7 @@ impl AgentLoop {
     }
 }
 
-/// True if a replica runs with files, and as `plan` wants it.
+/// True if a running replica has files and matches the node config.
 fn has_current_files(id: &ReplicaId, run: &Run, plan: &NodeConfig) -> bool {
     let has_files =
         plan.unit(id).is_some_and(|planned| !planned.unit.files.is_empty()) || plan.gateways.contains_key(&id.service);

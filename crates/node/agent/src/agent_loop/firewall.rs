@@ -1,4 +1,4 @@
-//! The part of the agent's loop that holds replicas back until the firewall protects their ports.
+//! Delays the start of replicas until the firewall protects their ports.
 
 use std::collections::BTreeMap;
 

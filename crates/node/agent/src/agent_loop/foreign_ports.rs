@@ -3,13 +3,13 @@ use std::time::Duration;
 
 use icefield_runtime::time::Moment;
 
-/// The time for which a port is left alone after a program outside the cluster was found to use it.
+/// The time for which a port is avoided after a process outside the cluster was found using it.
 const AVOID_TTL: Duration = Duration::from_secs(600);
 
 /// The dynamic ports of this node that programs outside the cluster use. The servers give the replicas other ports.
 #[derive(Debug, Default)]
 pub(super) struct ForeignPorts {
-    /// The ports, each with the moment from which on it may be used again.
+    /// The ports, each with its expiry time.
     ports: BTreeMap<u16, Moment>,
 }
 

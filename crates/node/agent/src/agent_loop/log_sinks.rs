@@ -1,11 +1,11 @@
-//! The part of the agent's loop that tells the tasks of log sinks what to send.
+//! Keeps the log sink workers in sync with the node config.
 
 use super::AgentLoop;
 use super::runs::authorities;
 use crate::log_sinks::NodeContext;
 use crate::{AgentConfig, ServiceUsers};
 
-/// The number of the user "nobody".
+/// The UID of `nobody`.
 const NOBODY: u32 = 65_534;
 
 /// Returns what log sinks need to know of the node.
@@ -20,7 +20,7 @@ pub(super) fn context(config: &AgentConfig) -> NodeContext {
 }
 
 impl AgentLoop {
-    /// Starts, changes and ends the tasks as the current generation and its replicas need it.
+    /// Starts, reconfigures and stops the workers to match the current generation and its replicas.
     pub(super) fn update_log_sinks(&mut self) {
         let Some(plan) = self.generation.plan() else { return };
         let runs = &self.runs;

@@ -1,5 +1,4 @@
-//! The part of the agent's loop that notices when the kernel kills a single process of a replica for want of memory. The end of the
-//! main process is noticed anyway.
+//! Detects OOM kills of a replica's child processes. An exit of the main process is detected anyway.
 
 use std::time::Duration;
 
@@ -9,11 +8,11 @@ use icefield_runtime::time::{Moment, align_down};
 use super::AgentLoop;
 use crate::replica::Run;
 
-/// The interval between checks. Only machines where the kernel kills single processes need them: those with version 1 of control
-/// groups, and those where systemd runs replicas.
+/// The polling interval. Polling is only needed where the OOM killer kills single processes: with cgroup v1, and for replicas under
+/// systemd.
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// The times of these checks.
+/// The schedule of OOM checks.
 #[derive(Debug, Default)]
 pub(super) struct OomChecks {
     next: Option<Moment>,
@@ -57,7 +56,7 @@ impl AgentLoop {
     }
 }
 
-/// Finds the groups of a run that has just started, or was adopted.
+/// Finds the cgroups of a run that was just started or adopted.
 pub(super) fn watch_memory(run: &mut Run) {
     run.oom_kills.groups = match (&run.spec.units, run.process.as_ref().and_then(|process| process.pid())) {
         (Some(_), Some(pid)) => without_group_oom(&groups_of(pid)),

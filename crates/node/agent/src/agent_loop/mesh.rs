@@ -1,4 +1,4 @@
-//! The part of the agent's loop that derives the node's mesh from its plan and its running replicas.
+//! Derives the node's mesh config from its node config and its running replicas.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -20,11 +20,11 @@ use crate::replica::listening_addresses;
 pub(super) struct NodeMesh {
     /// The addresses; `None` without a mesh.
     book: Option<AddressBook>,
-    /// The mesh that the plan alone asks for.
+    /// The mesh config derived from the node config alone.
     planned: Option<MeshInput>,
-    /// The keeper's input: `planned`, plus the replicas that are still ending and the addresses of containers.
+    /// The certificate manager's input: `planned`, plus terminating replicas and container addresses.
     pub(super) input: watch::Sender<Option<MeshInput>>,
-    /// The addresses that discovery names.
+    /// The mesh addresses that service discovery publishes.
     pub(super) published: watch::Sender<Arc<MeshTargets>>,
     state: MeshState,
 }
@@ -64,7 +64,7 @@ fn shares_machine(address: &str) -> bool {
 }
 
 impl AgentLoop {
-    /// Follows the mesh of the current plan, and updates the files of endpoints with it.
+    /// Applies the mesh settings of the current node config, and updates the endpoint files.
     pub(super) fn plan_mesh(&mut self) {
         let (Some(plan), dirs) = (self.generation.plan(), &self.launcher.dirs) else { return };
         let firewall = self.firewall(&plan.address);
@@ -170,7 +170,7 @@ impl AgentLoop {
         }
     }
 
-    /// Gives the keeper the planned mesh, with the replicas that are still ending and with the addresses of containers.
+    /// Sends the certificate manager the desired mesh config, including terminating replicas and container addresses.
     pub(super) fn update_mesh(&self) {
         let Some((mut input, plan)) = self.mesh.planned.clone().zip(self.generation.plan()) else {
             return set(&self.mesh.input, None);
@@ -186,7 +186,7 @@ impl AgentLoop {
                 before.as_ref().and_then(|before| Some((before, before.local.get(&id.service)?)))
                 && is_ending
             {
-                // It finishes its requests, for which it may have to call others.
+                // A terminating replica may need to call other services to finish its requests.
                 let fresh = || LocalService {
                     allow: known.allow.clone(),
                     users: known.users.clone(),
@@ -213,8 +213,8 @@ impl AgentLoop {
         set(&self.mesh.input, Some(input));
     }
 
-    /// Removes the ports of the machine's own programs, or a tenant could have sshd's closed by declaring it. A replica starts only
-    /// once the mesh has its ports, so whatever uses a new one is no replica.
+    /// Excludes the ports of host processes, or a tenant could block sshd by declaring its port. A replica starts only once the mesh has
+    /// its ports, so anything already bound to a new port is not a replica.
     fn exclude_host_ports(&self, input: &mut MeshInput, before: Option<&MeshConfig>) {
         let ports = |config: &MeshConfig| -> BTreeSet<u16> {
             config.local.values().flat_map(|local| local.ports.keys().copied()).collect()
@@ -247,7 +247,7 @@ impl AgentLoop {
         self.request_missing();
     }
 
-    /// Returns the reason why the mesh does not do all that it should on this node.
+    /// Returns the reason why the mesh is degraded on this node.
     pub(super) fn mesh_problem(&self) -> Option<String> {
         let (plan, planned) = self.generation.plan().zip(self.mesh.planned.as_ref())?;
         let is_open = planned.is_closed && planned.firewall.is_none() && !shares_machine(&plan.address);

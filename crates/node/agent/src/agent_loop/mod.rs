@@ -71,7 +71,7 @@ pub(crate) struct AgentLoop {
     requirements: Requirements,
     renderer: Renderer,
     reloads: ReloadSchedule,
-    /// Units on this machine that were found different from what was ordered.
+    /// The drift that was found in systemd units.
     drift: Drift,
     oom_checks: OomChecks,
     foreign_ports: ForeignPorts,
@@ -88,7 +88,7 @@ pub(crate) struct AgentLoop {
     copies: Copies,
     meter: Arc<Meter>,
     clock: Option<ClockMonitor>,
-    /// Follows the endpoints of all services, if this agent answers DNS. `None` once the loop has started it.
+    /// Watches service endpoints, if this agent serves DNS. `None` once the loop has spawned it.
     discovery: Option<Discovery>,
     tasks: Tasks,
     events: mpsc::UnboundedReceiver<AgentEvent>,
@@ -181,7 +181,7 @@ impl AgentLoop {
         Ok(())
     }
 
-    /// Runs until the agent is told to end.
+    /// Runs until the agent is shut down.
     #[tracing::instrument(name = "agent", skip_all, fields(node = %self.config.node))]
     pub(crate) async fn run(mut self, listeners: Listeners, alarms: Alarms, shutdown: oneshot::Receiver<Shutdown>) {
         if self.generation.accept_saved(self.now()) {
@@ -199,7 +199,7 @@ impl AgentLoop {
         }
     }
 
-    /// Handles events until the agent can end. `next` is the time to act again if no event comes before.
+    /// Handles events until shutdown is complete. `next` is the time to reconcile again if no event arrives first.
     async fn handle_events(
         &mut self,
         link: &ServerLink,
@@ -210,7 +210,7 @@ impl AgentLoop {
         while !(self.stopping && self.state.is_stopped()) {
             tokio::select! {
                 Some(event) = self.events.recv() => match self.on_routine_check(&event) {
-                    // The rest of the loop looks at all replicas, which for each check would take quadratic time.
+                    // Fast path: the rest of the loop visits all replicas, which would be quadratic if done for every check.
                     Some(check) => {
                         next = Some(next.map_or(check, |next| next.min(check)));
                         continue;
@@ -220,7 +220,7 @@ impl AgentLoop {
                 () = self.system.changed() => {}
                 how = &mut shutdown, if !self.stopping => match how {
                     Ok(Shutdown::Stop) => self.stopping = true,
-                    // systemd would end the replicas last of all, when they have no network any more.
+                    // systemd would stop the replicas last, after the network is already down.
                     Ok(Shutdown::Leave) if is_host_shutting_down().await => self.stopping = true,
                     Ok(Shutdown::Leave) => return Some(Shutdown::Leave),
                     Err(_) => return None,
@@ -301,13 +301,13 @@ impl AgentLoop {
     /// Lets singletons run until `until`.
     fn extend_deadline(&mut self, until: Uptime) {
         self.runs.extend_deadline(until);
-        // The servers renew the lease only while the node has singletons. One that started on the rest of an old lease would be
-        // killed before the next renewal, and a job would lose an attempt.
+        // The servers renew the lease only while the node has singletons. One that started on the remainder of an old lease would be fenced
+        // before the next renewal, and a job would lose an attempt.
         let left = until - Uptime::now();
         self.state.allow_singletons_until(self.now() + left.duration() / 2);
     }
 
-    /// Decides and carries out actions until none is due. Returns when to do so again.
+    /// Reconciles: decides and executes actions until none is due. Returns when to do so again.
     fn act(&mut self) -> Option<Instant> {
         self.hold_replicas();
         loop {
@@ -327,7 +327,7 @@ impl AgentLoop {
         }
     }
 
-    /// Returns the time of the next work that `core` does not decide on.
+    /// Returns the time of the next housekeeping task outside of `core`.
     fn next_housekeeping(&self) -> Option<Moment> {
         let times = [
             self.reloads.next(),
@@ -371,7 +371,7 @@ impl AgentLoop {
     }
 }
 
-/// Returns when `moment` has come; never if there is none.
+/// Sleeps until `moment`, or forever if it is `None`.
 async fn reached(alarm: &mut Alarm, moment: Option<Instant>) {
     match moment {
         Some(moment) => alarm.at(moment).await,

@@ -1,5 +1,5 @@
-//! The part of the agent's loop that has drivers prepare units, such as by unpacking an image. Replicas wait for that as for their
-//! closures, so those of the previous revision run on meanwhile.
+//! Has drivers prepare units, for example by unpacking an image. Replicas wait for this as they do for closures, so the previous revision
+//! keeps running meanwhile.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use tokio::sync::{Mutex, oneshot};
 
 use super::{AgentEvent, Tasks};
 
-/// The pause after the first failure, and the longest pause. An attempt can take minutes of the disk's time.
+/// The initial and maximum backoff. An attempt can cost minutes of disk I/O.
 const RETRY_BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(120));
 
 /// The result of preparing the unit with this revision.
@@ -25,7 +25,7 @@ pub(crate) struct PreparedUnit {
 #[derive(Default)]
 pub(super) struct Preparations {
     units: BTreeMap<Revision, Preparation>,
-    /// Held while a driver prepares or tidies.
+    /// Serializes the drivers' `prepare` and `prune` calls.
     driver_lock: Arc<Mutex<()>>,
 }
 
@@ -93,7 +93,7 @@ impl Preparations {
         self.units.values().filter_map(|state| state.last_error.clone())
     }
 
-    /// Has the drivers delete what they have made of packages that are gone.
+    /// Has the drivers delete artifacts of packages that were removed.
     pub(super) fn prune(&self, drivers: &Arc<Drivers>) {
         let driver_lock = Arc::clone(&self.driver_lock);
         let drivers = Arc::clone(drivers);
@@ -107,7 +107,7 @@ impl Preparations {
     }
 }
 
-/// Does blocking work when no other is being done. It gets a thread that does not keep the agent from ending.
+/// Runs blocking work under the lock, on a detached thread that does not delay the agent's exit.
 async fn run_serialized(driver_lock: &Mutex<()>, work: impl FnOnce() -> std::io::Result<()> + Send + 'static) -> std::io::Result<()> {
     let _turn = driver_lock.lock().await;
     let (sender, result) = oneshot::channel();

@@ -1,4 +1,4 @@
-//! The part of the agent's loop that starts replicas, and handles the events of their runs.
+//! Starts replicas, and handles the events of their runs.
 
 use icefield_api::Heartbeat;
 use icefield_plan::ReplicaId;
@@ -91,7 +91,7 @@ impl AgentLoop {
                 self.schedule_file_check();
                 self.state.set_message(&id, self.message_about(&id));
                 self.state.on_event(&id, Event::Started { pid }, now);
-                // If an earlier agent began this run, the firewall has taken its ports for another program's.
+                // If a previous agent began this run, the firewall has mistaken its ports for those of a host process.
                 self.request_firewall();
                 // The closure of the previous run may not be needed any more.
                 self.release_closures();
@@ -117,7 +117,7 @@ impl AgentLoop {
         }
     }
 
-    /// Handles an event if it is only a further good check of a healthy replica, and returns the time of the next check then.
+    /// Fast path for another passing check of a healthy replica. Returns the time of the next check, or `None` for any other event.
     pub(super) fn on_routine_check(&mut self, event: &AgentEvent) -> Option<Instant> {
         let AgentEvent::HealthChecked(CheckedRun { id, run, kind, result: CheckResult::Passed, health }) = event else {
             return None;

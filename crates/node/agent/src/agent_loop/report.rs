@@ -1,4 +1,4 @@
-//! The part of the agent's loop that publishes the state of the node: to the servers, to the activation, and to the next agent.
+//! Publishes the node's state: to the servers, to the activation controller, and to disk.
 
 use icefield_api::Line;
 
@@ -8,7 +8,7 @@ use crate::activation::ActivationInput;
 use crate::servers::Report;
 
 impl AgentLoop {
-    /// Publishes the current state to the servers, to the activation, and to the next agent.
+    /// Publishes the current state to the servers and the activation controller, and persists replica health.
     pub(super) fn publish_state(&mut self, link: &ServerLink) {
         self.runs.mark_health(&self.state);
         self.meter.facts().record_starts(&self.state);
@@ -66,7 +66,7 @@ impl AgentLoop {
         problems
     }
 
-    /// Returns a message if the plan names a system but this agent activates none.
+    /// Returns a warning if the node config names a system but activation is disabled.
     fn without_activation(&self) -> Option<String> {
         let desired = self.generation.plan()?.nixos.as_ref()?;
         if self.system.is_active() {

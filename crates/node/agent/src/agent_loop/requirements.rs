@@ -18,10 +18,10 @@ use crate::discovery::{EndpointFiles, used_services};
 use crate::mesh::MeshTargets;
 use crate::secrets::SecretStore;
 
-/// The time between two checks of the free space, while only past generations keep some closures.
+/// The interval between disk pressure checks while some closures are retained only by past generations.
 const GC_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The things that replicas need before they can start: secrets, closures, unpacked images, and the endpoints of services.
+/// The prerequisites for starting replicas: secrets, closures, unpacked images and service endpoints.
 pub(super) struct Requirements {
     pub(super) secrets: SecretStore,
     pub(super) closures: Closures,
@@ -78,7 +78,7 @@ impl Requirements {
         waiting
     }
 
-    /// Returns what the routes of a gateway wait for. Until then a running replica keeps its routes, so that none leads nowhere.
+    /// Returns what a gateway's routes are waiting for. A running replica keeps its old routes until then, so that none lacks an upstream.
     fn missing_of_gateway(&self, id: &ReplicaId, plan: &NodeConfig) -> Option<String> {
         let planned = plan.gateways.get(&id.service)?;
         if let Err(error) = self.secrets.values_for_gateway(planned) {
@@ -138,8 +138,8 @@ impl AgentLoop {
         self.state.set_waiting(waiting);
     }
 
-    /// Releases the closures that belong to no kept generation and to no running program. Under disk pressure, those of past
-    /// generations go, too: the servers still have them.
+    /// Removes the GC roots of closures that no retained generation or running replica uses. Under disk pressure, past generations lose
+    /// theirs too: the servers still have them.
     pub(super) fn release_closures(&mut self) {
         let Some(plan) = self.generation.plan() else { return };
         let mut wanted = planned_closures(plan);

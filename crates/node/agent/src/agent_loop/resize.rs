@@ -1,4 +1,4 @@
-//! The part of the agent's loop that changes the sizes of running replicas, and reports those that need more memory.
+//! Resizes running replicas in place, and reports OOM kills.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,22 +15,22 @@ use icefield_spec::{Bytes, Size};
 use super::AgentLoop;
 use crate::replica::Run;
 
-/// The time for which a kill is reported. It outlasts a change of the leader.
+/// The time for which an OOM kill is reported. It outlasts a leader change.
 const REPORT_TTL: Duration = Duration::from_secs(60);
-/// The pause after a size could not be changed.
+/// The delay before a failed resize is retried.
 const RETRY_DELAY: Duration = Duration::from_secs(30);
 
-/// The state of changes of sizes.
+/// The state of in-place resizing.
 #[derive(Debug, Default)]
 pub(super) struct ResizeState {
-    /// The replicas that were killed for want of memory, each with its limit and the time.
+    /// Recently OOM-killed replicas, each with its limit and the time.
     killed: BTreeMap<ReplicaId, (Bytes, Moment)>,
-    /// The time of the next look at the sizes of all runs.
+    /// The time of the next resize check.
     due: Option<Moment>,
 }
 
 impl ResizeState {
-    /// Notes that a process of `run` was killed for want of memory.
+    /// Records that a process of `run` was OOM-killed.
     pub(super) fn record_oom_kill(&mut self, id: &ReplicaId, run: &Run, now: Moment) {
         if run.spec.size.is_some() {
             self.killed.insert(id.clone(), (run.spec.memory, now));
@@ -43,12 +43,12 @@ impl ResizeState {
         self.killed.iter().take(Heartbeat::MAX_KILLED).map(|(id, (limit, _))| (id.clone(), *limit)).collect()
     }
 
-    /// Asks for a look at the sizes of all runs.
+    /// Schedules a resize check of all runs.
     pub(super) const fn schedule(&mut self, at: Moment) {
         self.due = Some(at);
     }
 
-    /// Returns the time of the next look, or that at which a kill is no longer reported.
+    /// Returns the time of the next resize check, or at which an OOM kill report expires.
     pub(super) fn next(&self) -> Option<Moment> {
         self.killed.values().map(|(_, at)| *at + REPORT_TTL).chain(self.due).min()
     }
@@ -77,7 +77,7 @@ impl AgentLoop {
     }
 }
 
-/// Changes the limits of a run, and then its record. An agent that ends in between leaves the next one to do both again.
+/// Updates a run's limits, and then its record. If the agent crashes in between, the next one repeats both.
 fn resize(run: &mut Run, groups: &Cgroups, from: Size, to: Size) -> std::io::Result<()> {
     let mut spec = LaunchSpec { memory: to.memory, size: Some(to), ..LaunchSpec::clone(&run.spec) };
     let overhead = spec.sandbox.as_ref().map_or(0, |sandbox| sandbox.overhead.get());

@@ -26,7 +26,7 @@ use crate::{AgentConfig, systemd};
 pub(super) struct Runs {
     runs: BTreeMap<ReplicaId, Run>,
     last_number: u64,
-    /// The time until which singletons may run.
+    /// The fencing deadline of singletons.
     deadline: Uptime,
     mounter: Mounter,
     /// See [`AgentConfig::shim_command`].
@@ -127,7 +127,7 @@ impl Runs {
         self.runs.insert(id, run)
     }
 
-    /// Waits for the end of a run that an earlier agent has started, and reports it.
+    /// Waits for an adopted run to exit, and reports it.
     pub(super) fn wait_for_exit(&self, run: &Run, process: Process, mut watch: RunWatch, tasks: &mut Tasks) {
         let spec = Arc::clone(&run.spec);
         let dirs = run.dirs.clone();
@@ -162,7 +162,7 @@ impl Runs {
 
     /// Returns the parameters of a new run.
     pub(super) fn next_parameters(&mut self, restarts: u32, failures: u32, span: Option<TraceParent>) -> RunParameters {
-        // The clock gives the number, so it differs from those of earlier agents even if their records are lost.
+        // Run numbers are timestamps, so they stay unique across agent restarts even if the records are lost.
         self.last_number = unix_time().millis().max(self.last_number + 1);
         RunParameters { run: self.last_number, restarts, failures, deadline: self.deadline, span }
     }
@@ -201,7 +201,7 @@ impl Runs {
         self.insert(id, run);
     }
 
-    /// Reports the result of a run's start, and then its end.
+    /// Reports the result of a run's start, and later its exit.
     fn follow(
         &self,
         run: &Run,
@@ -287,7 +287,7 @@ impl Runs {
         }
     }
 
-    /// Notes on disk which replicas are healthy, for the next agent.
+    /// Persists which replicas are healthy, so that this survives an agent restart.
     pub(super) fn mark_health(&mut self, state: &NodeState) {
         for (id, run) in &mut self.runs {
             if run.process.is_some() {
@@ -297,7 +297,7 @@ impl Runs {
     }
 }
 
-/// Returns the file with the CAs that this node trusts: the one for binary caches, else the usual one.
+/// Returns the node's CA bundle: the one configured for binary caches, or else the system's.
 pub(super) fn authorities(config: &AgentConfig) -> &Path {
     let usual = Path::new("/etc/ssl/certs/ca-certificates.crt");
     config.exchange.as_ref().map_or(usual, |exchange| &exchange.authorities)

@@ -35,7 +35,7 @@ pub(crate) struct Listeners {
     pub(crate) api: SocketAddr,
     /// The socket from which other nodes fetch closures.
     pub(crate) cache: Option<TcpListener>,
-    /// The socket at which anybody can scrape metrics.
+    /// The socket of the unauthenticated metrics endpoint.
     pub(crate) metrics: Option<TcpListener>,
 }
 
@@ -74,25 +74,25 @@ impl ServerLink {
         set(&self.generation, number);
     }
 
-    /// Passes on the news in the response to a heartbeat.
+    /// Dispatches the updates in a heartbeat response to the other tasks.
     pub(super) fn dispatch_reply(&self, reply: &HeartbeatReply) {
         set(&self.newest, reply.generation);
         set(&self.trust, reply.trust);
         set(&self.server_list, reply.servers);
     }
 
-    /// Ends all tasks.
+    /// Aborts all tasks.
     pub(super) async fn disconnect(&mut self) {
         self.tasks.shutdown().await;
     }
 
-    /// Tells a server that the agent ends, and its replicas with it.
+    /// Tells a server that the agent is shutting down together with its replicas.
     pub(super) async fn send_leaving(&self) {
         let report = self.report.borrow().clone();
         self.final_heartbeat.send_leaving(&report).await;
     }
 
-    /// Tells a server that another agent will follow. Returns the time until which singletons may run.
+    /// Tells a server that the agent is restarting. Returns the fencing deadline of singletons.
     pub(super) async fn send_returning(&self) -> Option<Uptime> {
         let report = self.report.borrow().clone();
         self.final_heartbeat.send_returning(&report).await
@@ -119,7 +119,7 @@ impl ServerLink {
     }
 }
 
-/// Sets the value of a channel. Receivers are only woken if it is another one.
+/// Sets the value of a channel, waking receivers only if it has changed.
 pub(super) fn set<T: PartialEq>(sender: &watch::Sender<T>, new: T) {
     sender.send_if_modified(|old| {
         let is_changed = *old != new;

@@ -1,4 +1,4 @@
-//! The part of the agent's loop that ends the agent, with its replicas or without them.
+//! Agent shutdown, with or without stopping the replicas.
 
 use icefield_cgroup::Cgroups;
 use icefield_runtime::data::private;
@@ -8,7 +8,7 @@ use super::AgentLoop;
 use super::server_link::ServerLink;
 
 impl AgentLoop {
-    /// Ends the agent after its replicas have stopped.
+    /// Completes the shutdown after all replicas have stopped.
     pub(super) async fn stop(&mut self, link: &mut ServerLink) {
         self.generation.shut_down();
         link.disconnect().await;
@@ -20,7 +20,7 @@ impl AgentLoop {
                 units.uninstall();
             }
             if !run.spec.once {
-                // The next agent would take this end for a failure. The record of a job stays, so that it is not run again.
+                // The next agent would mistake this exit for a crash. A job keeps its record, so that it does not run again.
                 let _ = std::fs::remove_file(run.dirs.process());
             }
         }
@@ -30,7 +30,7 @@ impl AgentLoop {
         let _ = tokio::task::spawn_blocking(move || shut_down_drivers(&dirs)).await;
     }
 
-    /// Ends the agent and leaves its replicas to the next one. Singletons may run on for as long as the change of agents may take.
+    /// Shuts down and leaves the replicas for the next agent to adopt. The singletons' lease is extended to cover the restart.
     pub(super) async fn leave(&mut self, link: &mut ServerLink) {
         self.generation.shut_down();
         link.disconnect().await;

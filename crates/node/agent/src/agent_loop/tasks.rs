@@ -6,7 +6,7 @@ use tokio::task::JoinSet;
 
 use super::AgentEvent;
 
-/// The tasks that the loop has started for its replicas. They end with it.
+/// The tasks that the loop has spawned for its replicas. They are aborted when it is dropped.
 pub(super) struct Tasks {
     running: JoinSet<()>,
     events: mpsc::UnboundedSender<AgentEvent>,
@@ -33,7 +33,7 @@ impl Tasks {
         });
     }
 
-    /// Returns when a task has ended; never if none is running.
+    /// Waits for any task to finish; forever if none is running.
     pub(super) async fn ended(&mut self) {
         if self.running.join_next().await.is_none() {
             pending().await

@@ -1,4 +1,4 @@
-//! The part of the agent's loop that compares the volumes on disk with the plan, and keeps replicas from running without theirs.
+//! Reconciles the volumes on disk with the node config, and keeps replicas from running without theirs.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,7 +20,7 @@ use crate::volumes::{
 /// The time between two scans of a node with volumes. A replica whose disk is mounted late starts after at most this.
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The agent's knowledge of the volumes on its disk.
+/// The result and the schedule of volume scans.
 pub(super) struct VolumeScans {
     last: io::Result<Scan>,
     /// The time of the next scan; `None` if nothing calls for one.
@@ -88,7 +88,7 @@ impl AgentLoop {
         Some(VolumeInventory::new(scan.volumes.clone(), self.generation.plan()))
     }
 
-    /// Finds out which replicas must not run for now.
+    /// Determines which replicas must be held stopped.
     pub(super) fn hold_replicas(&mut self) {
         let mut held = self.holds.reasons();
         for send in self.generation.plan().into_iter().flat_map(|plan| plan.sends.values()) {
@@ -103,7 +103,7 @@ impl AgentLoop {
         self.state.set_held(held);
     }
 
-    /// Tells those who copy volumes which ones are here, and whether their replicas have exited.
+    /// Publishes the local volumes to the transfer tasks, including whether their replicas have exited.
     pub(super) fn publish_volumes(&self) {
         let Some(plan) = self.generation.plan() else { return self.holds.set_volumes(NodeVolumes::default()) };
         let sends = plan

@@ -1,4 +1,4 @@
-//! A listener that leaves mere handshakes to the kernel.
+//! Keeps bare TCP handshakes from waking the agent.
 
 use std::io;
 use std::os::fd::AsRawFd as _;
@@ -7,7 +7,7 @@ use tokio::net::TcpListener;
 
 /// Has the kernel hold back each new connection until its first bytes come, or for about a second (`TCP_DEFER_ACCEPT`).
 ///
-/// Another node checks five times a second that this machine answers a handshake. Without this, each check would wake the agent.
+/// A peer probes this machine with a TCP handshake five times a second. Without this, each probe would wake the agent.
 #[expect(unsafe_code, reason = "neither rustix nor socket2 has this option")]
 pub(crate) fn defer_accept(listener: &TcpListener) -> io::Result<()> {
     let socket = listener.as_raw_fd();

@@ -6,8 +6,8 @@ use icefield_pki::{Chain, Identity};
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
-/// Tells the cluster's servers from others who have a server's certificate. Whoever has the CA's key can issue one in any
-/// name, so a server must also have the key that the cluster lists for it.
+/// Authenticates the cluster's servers. Anyone with the CA's key can issue a certificate in any name, so a server must also have the public
+/// key that the cluster has pinned for it.
 pub(super) struct KnownServers {
     keyring: Keyring,
     /// The URLs of servers that the user gave.

@@ -10,12 +10,12 @@ use regex::bytes::{Regex, RegexBuilder};
 
 use super::logs::{Chunk, LogReader};
 
-/// The conditions for the lines of a log.
+/// A filter for log lines.
 #[derive(Debug, Clone, Default)]
 pub(super) struct LineFilter {
     /// The earliest time. Lines without a time count as written when their file was last changed.
     pub(super) since: Option<Timestamp>,
-    /// The time before which a line must have been written. Lines without a time are admitted.
+    /// The exclusive upper time bound. Lines without a timestamp always match.
     pub(super) until: Option<Timestamp>,
     pub(super) grep: Option<Regex>,
 }
@@ -94,7 +94,7 @@ impl LineFilter {
         })
     }
 
-    /// True if every line is admitted.
+    /// True if the filter matches every line.
     pub(super) const fn matches_all(&self) -> bool {
         self.since.is_none() && self.until.is_none() && self.grep.is_none()
     }
@@ -111,7 +111,7 @@ impl LogLines {
     const MAX_CHUNKS_PER_STEP: usize = 16;
     /// The size of the found lines in bytes at which a step ends.
     const MAX_BYTES_PER_STEP: usize = 64 << 10;
-    /// The most lines that can be asked for from the end of a filtered log.
+    /// The maximum `tail` of a filtered log, in lines.
     const MAX_TAIL_LINES: usize = 1 << 16;
 
     /// Reads the logs at `paths`, beginning with the oldest lines.
@@ -121,7 +121,7 @@ impl LogLines {
         Ok(Self::begin(LogReader::open(first, None)?, later, filter))
     }
 
-    /// Reads the last `lines` lines that `filter` admits, and then those that follow.
+    /// Starts reading at the last `lines` lines that match `filter`.
     pub(super) fn open_tail(paths: Vec<PathBuf>, filter: LineFilter, lines: u64) -> io::Result<Self> {
         if let [path] = paths.as_slice()
             && filter.matches_all()
@@ -171,7 +171,7 @@ impl LogLines {
         Ok(batch)
     }
 
-    /// Returns the last line, if it has no end and nothing will follow.
+    /// Flushes the last line if it has no trailing newline.
     pub(super) fn finish(&mut self, timed: bool) -> Vec<u8> {
         let mut text = Vec::new();
         self.end_line(|begin, line| write(&mut text, begin, line, timed));
@@ -186,7 +186,7 @@ impl LogLines {
         }
     }
 
-    /// Reads one piece, and calls `found` for each line that the filter admits. Returns false if there is no more output yet.
+    /// Reads one chunk, and calls `found` for each matching line. Returns false if there is no more output yet.
     fn step(&mut self, mut found: impl FnMut(&LineStart, &[u8])) -> io::Result<bool> {
         let chunk = self.reader.next()?;
         if chunk.bytes.is_empty() {

@@ -120,7 +120,7 @@ fn stream(reader: LogReader, follow: Option<PathBuf>) -> impl Stream<Item = Resu
 
 /// Streams the lines of a log.
 struct LineStream {
-    /// The replica's directory, if new lines are wanted as long as that exists.
+    /// In follow mode, the replica's directory. The stream ends when it is deleted.
     follow: Option<PathBuf>,
     /// True if each line begins with its time.
     timed: bool,
@@ -183,7 +183,7 @@ impl LineStream {
     }
 }
 
-/// Runs a search in a log apart from the agent's other work.
+/// Runs a log search on a blocking thread.
 async fn search<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     let _permit = SEARCH_PERMITS.acquire().await.map_err(io::Error::other)?;
     spawn_blocking(work).await.map_err(io::Error::other)?

@@ -37,7 +37,7 @@ pub(crate) fn router(dirs: DataDir, system: Option<SystemConfig>) -> Router {
         .with_state(dirs)
 }
 
-/// The query of a request for a handshake.
+/// The query parameters of a TCP probe request.
 #[derive(serde::Deserialize)]
 struct Handshake {
     /// The host and the port.
@@ -46,7 +46,7 @@ struct Handshake {
     wait: u64,
 }
 
-/// Tries a TCP handshake with another node, which its watcher has reported.
+/// Probes a node with a TCP handshake, after its watcher has reported it as unreachable.
 async fn try_handshake(
     axum::extract::Query(handshake): axum::extract::Query<Handshake>,
 ) -> axum::Json<icefield_api::Reach> {

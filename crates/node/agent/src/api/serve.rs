@@ -65,7 +65,7 @@ pub(crate) async fn serve(
     icefield_listen::serve(listener, security, LIMITS, host, std::future::pending()).await;
 }
 
-/// Admits a server only if it still belongs to the cluster. It may have been removed after it had connected.
+/// Accepts a server only if it is still a cluster member. It may have been removed since it connected.
 async fn authenticate_server(State(servers): State<Arc<KnownServers>>, request: AxumRequest, next: Next) -> AxumResponse {
     let connection = request.extensions().get::<Arc<Connection>>();
     let certificate = match connection.and_then(|connection| connection.certificate.clone()) {
@@ -81,7 +81,7 @@ async fn authenticate_server(State(servers): State<Arc<KnownServers>>, request: 
     }
 }
 
-/// Admits a node that belongs to the cluster, and says which one it is.
+/// Authenticates a node of the cluster, and attaches its name to the request.
 async fn authenticate_node(State(keyring): State<Keyring>, mut request: AxumRequest, next: Next) -> AxumResponse {
     let connection = request.extensions().get::<Arc<Connection>>().cloned();
     let certificate = connection.as_ref().and_then(|connection| connection.certificate.as_ref());
@@ -123,7 +123,7 @@ struct Connection {
     certificate: Option<Chain>,
 }
 
-/// Answers the requests of one connection.
+/// Handles the requests of one connection.
 struct Requests {
     connection: Arc<Connection>,
     router: TowerToHyperService<Router>,

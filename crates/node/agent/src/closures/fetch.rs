@@ -28,7 +28,7 @@ pub(crate) struct FetchedClosure {
 /// An error of fetching a closure.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FetchError {
-    /// Nix failed. This is the line of its output that says most.
+    /// Nix failed, with the most informative line of its output.
     #[error("{0}")]
     Nix(String),
     /// A package could not be fetched or unpacked.
@@ -132,7 +132,7 @@ return (result.map_err(|error| FetchError::Package(error.to_string())), Vec::new
             .map_err(PackageError::other)?.map_err(PackageError::other),
             Err(error) => Err(error),
         };
-        // After a failure too: the next attempt asks again who has it.
+        // Also after a failure, so that the retry looks up peers again.
         self.exchange.close(path);
         unpacked
     }
@@ -160,7 +160,7 @@ return (result.map_err(|error| FetchError::Package(error.to_string())), Vec::new
     }
 }
 
-/// Returns the last error line of Nix's output, which says most where there is room for one line only.
+/// Returns the last error line of Nix's output, which is the most informative one.
 fn one_line(error: &NixError) -> String {
     let text = error.to_string();
     let mut lines = text.lines().map(str::trim).filter(|line| !line.is_empty());

@@ -9,11 +9,11 @@ use icefield_spec::{StorePath, Unit};
 use super::FetchedClosure;
 use super::fetch::FetchError;
 
-/// The closures that this node needs, and the packages, which are closures that the agent keeps itself. A link keeps each closure in
-/// the Nix store as long as something on this node uses it.
+/// The closures that this node needs, and the packages, which the agent stores itself. A GC root keeps each closure in the Nix store while
+/// the node uses it.
 #[derive(Debug)]
 pub(crate) struct Closures {
-    /// The directory with the links.
+    /// The directory with the GC roots.
     directory: PathBuf,
     packages: UnpackedPackages,
     present: BTreeSet<StorePath>,
@@ -23,7 +23,7 @@ pub(crate) struct Closures {
     peer_problems: Vec<String>,
 }
 
-/// The kinds of things that were released, and still take space.
+/// The kinds of released data that still need garbage collection.
 #[derive(Debug, Default)]
 pub(crate) struct Released {
     /// True if closures in the Nix store have lost their roots.

@@ -2,32 +2,33 @@ use std::time::Duration;
 
 use icefield_spec::RestartPolicy;
 
-/// The durations that control an agent.
+/// The timeouts and intervals of an agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Timings {
     /// The time that a replica without a health check must have run to count as healthy.
     pub healthy_after: Duration,
-    /// A replica that ran for this long, or was ever healthy, has worked; see [`RestartPolicy::backoff_after`].
+    /// The uptime after which a start counts as successful, even if the replica was never healthy. It affects the backoff of the
+    /// [`RestartPolicy`].
     pub min_uptime: Duration,
     /// A replica that was healthy for this long has its failure count reset.
     pub reset_backoff_after: Duration,
-    /// The pause before a replica is restarted that has taken a port of another one, which needs it first.
+    /// The restart delay of a replica that hijacked another one's port, so that the owner can bind it first.
     pub port_hijack_delay: Duration,
     /// Changes within this time are written to replicas' files together.
     pub file_debounce: Duration,
     /// The delay per index when a changed file requires restarts: the replica with index `i` waits `i` times this.
     pub restart_stagger: Duration,
-    /// An agent that still runs this long after it applied a generation did not crash because of it.
+    /// The time after applying a generation from which a crash is no longer blamed on it.
     pub stable_after: Duration,
-    /// The time that an agent asks for a newer generation before it reapplies the one that the previous agent crashed on.
+    /// The time to wait for a newer generation before reapplying the one that the previous agent crashed on.
     pub wait_for_newer: Duration,
     /// The interval at which SIGKILL, or the cancellation of a start, is repeated until it works.
     pub kill_retry_interval: Duration,
     /// The interval between heartbeats until a server sets another.
     pub heartbeat: Duration,
-    /// The time that one request waits for a new generation (long polling).
+    /// The long-poll timeout for a new generation.
     pub wait: Duration,
-    /// The pause after a request that no server answered.
+    /// The delay before a failed request to the servers is retried.
     pub retry: Duration,
 }
 
@@ -50,7 +51,7 @@ impl Default for Timings {
     }
 }
 
-/// Counts how often in a row a replica has failed, to compute the pause before its next start.
+/// The restart backoff of a replica, based on its consecutive failures.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Backoff {
     failures: u32,
@@ -59,12 +60,12 @@ pub(super) struct Backoff {
 }
 
 impl Backoff {
-    /// Creates the state after `failures` in a row that an earlier agent has counted.
+    /// Restores the state from a persisted count of consecutive `failures`.
     pub(super) const fn after(failures: u32) -> Self {
         Self { failures, worked: false }
     }
 
-    /// Counts a failure and returns the pause before the next start. `worked` is true if the replica worked before it failed.
+    /// Counts a failure and returns the delay before the next start. `worked` is true if the replica had started successfully.
     pub(super) fn fail(&mut self, worked: bool, policy: &RestartPolicy) -> Duration {
         if self.failures == 0 {
             self.worked = worked;

@@ -2,13 +2,12 @@ use std::time::Duration;
 
 /// The failures in a row that make a crash loop.
 const CRASH_THRESHOLD: u32 = 3;
-/// A process that has run for this long before it fails begins a new row.
+/// The uptime after which a failure starts a new count.
 const STABLE_UPTIME: Duration = Duration::from_secs(300);
 /// The shortest time that a process must run to end a crash loop.
 const MIN_RECOVERY: Duration = Duration::from_secs(10);
 
-/// Tells a replica that fails again and again from one that has failed once. Unlike the backoff, it also counts processes that were
-/// healthy for a while.
+/// Detects crash loops. Unlike the backoff, it also counts processes that were briefly healthy.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct CrashLoop {
     crashes: u32,
@@ -17,7 +16,7 @@ pub(super) struct CrashLoop {
 }
 
 impl CrashLoop {
-    /// Creates the state after `crashes` in a row that an earlier agent has counted.
+    /// Restores the state from a persisted count of consecutive `crashes`.
     pub(super) const fn after(crashes: u32) -> Self {
         Self { crashes, longest: Duration::ZERO }
     }
@@ -31,7 +30,7 @@ impl CrashLoop {
         }
     }
 
-    /// Returns the age at which a process has clearly outlived the crashed ones; `None` if there is no crash loop.
+    /// Returns the uptime at which a process counts as recovered; `None` if there is no crash loop.
     pub(super) fn recovers_at(&self) -> Option<Duration> {
         (self.crashes >= CRASH_THRESHOLD).then(|| (self.longest * 2).clamp(MIN_RECOVERY, STABLE_UPTIME))
     }

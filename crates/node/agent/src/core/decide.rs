@@ -9,10 +9,9 @@ use super::{CheckKind, NodeState, Timings};
 /// A step that the agent must carry out.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Action {
-    /// Start a process; [`super::Event::Started`] or `StartError` must follow.
+    /// Start a process; [`super::Event::Started`] or `NotStarted` must follow.
     Start { id: ReplicaId, incarnation: Incarnation },
-    /// Ask a process to end, or cancel a start that is under way. [`super::Event::Ended`], `Started` or `StartError` must follow
-    /// sooner or later.
+    /// Stop a process gracefully, or cancel a start in progress. [`super::Event::Ended`], `Started` or `NotStarted` must eventually follow.
     Stop { id: ReplicaId },
     /// Kill a process.
     Kill { id: ReplicaId },
@@ -40,7 +39,7 @@ enum ReplicaTarget<'a> {
     /// The replica runs as planned.
     Run(&'a NodeConfig, &'a PlannedReplica, &'a Unit),
     Stopped,
-    /// The replica belongs here, and must not run for now.
+    /// The replica is assigned to this node, but is held stopped.
     Held,
     Gone,
 }
@@ -125,7 +124,8 @@ fn step(
     }
     match (&mut replica.phase, target) {
         (Phase::Starting { again }, _) => {
-            // A cancelled start stays cancelled, whatever the plan says now. Only `Started` or `StartError` tells if it came too late.
+            // A cancelled start stays cancelled, whatever the node config says now. Only `Started` or `NotStarted` shows whether the
+            // cancellation was too late.
             let due = again.map_or(other, |again| again <= now);
             if !due {
                 return None;
@@ -141,7 +141,7 @@ fn step(
             Some(Action::Kill { id: id.clone() })
         }
         (Phase::Up { .. }, target) if other => {
-            // An agent that shuts down ends its replicas at once, without draining them.
+            // An agent that shuts down stops its replicas immediately, without draining them.
             if !matches!(target, ReplicaTarget::Stopped) && !replica.begin_drain(now) {
                 return None;
             }

@@ -99,8 +99,8 @@ pub(super) struct HealthState {
 }
 
 impl HealthState {
-    /// The shortest and the longest time between two checks before the first good one. In between, the gap is a tenth of the time
-    /// since the start: a slow start costs few checks, and a fast one is noticed quickly.
+    /// The minimum and maximum probe interval until the first success. Within these bounds it is a tenth of the uptime, so a slow start
+    /// costs few probes, and a fast one is detected quickly.
     const STARTUP_PROBE_INTERVAL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
 
     fn new(now: Moment, ran_before: Duration, was_healthy: bool) -> Self {
@@ -198,7 +198,7 @@ impl HealthState {
         self.next_check = Some(self.next(health, now).max(now));
     }
 
-    /// Records a good check of a process whose last one was good too, and returns the time of the next. Does nothing for any other.
+    /// Records a pass that follows a pass, and returns the time of the next check. Does nothing in any other state.
     pub(super) fn record_repeat_pass(&mut self, health: &Health, now: Moment) -> Option<Moment> {
         if self.state() != ReplicaState::Healthy || self.last_failure.is_some() {
             return None;

@@ -26,7 +26,7 @@ pub(crate) enum InitialState {
     },
     /// The replica is being started.
     Starting { incarnation: Incarnation, grace: Millis, drain: Millis, restarts: u32, failures: u32 },
-    /// Its process ended while no agent ran. `once` is true for a job, which must not be restarted.
+    /// Its process exited while the agent was down. `once` is true for a job, which must not be restarted.
     Ended { incarnation: Incarnation, restarts: u32, failures: u32, how: String, exit: Exit, once: bool },
     /// Only the directory of the replica exists, without usable records.
     NoRecord,
@@ -39,7 +39,7 @@ pub(crate) enum Event {
     Started { pid: Option<u32> },
     /// No process could be started. `retry` is true if a later attempt may work.
     NotStarted { message: String, retry: bool },
-    /// Its process and all that it started have ended.
+    /// Its process and all descendants have exited.
     Ended { how: String, exit: Exit },
     /// One of its checks has a result.
     Checked { kind: CheckKind, result: CheckResult, health: Health },

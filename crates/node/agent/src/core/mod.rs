@@ -1,4 +1,5 @@
-//! Decides what to do next from the plan and the state of replicas. It uses no process, file or clock: callers pass the time in.
+//! The pure reconciliation logic: decides what to do from the node config and the state of the replicas. It does no I/O, and callers pass
+//! the time in.
 
 mod backoff;
 mod crash_loop;

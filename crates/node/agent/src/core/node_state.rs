@@ -56,7 +56,7 @@ impl NodeState {
         self.held = held;
     }
 
-    /// Returns true if a replica must not run for now, and does not.
+    /// Returns true if a replica is held and has stopped.
     pub(crate) fn is_quiesced(&self, id: &ReplicaId) -> bool {
         self.held.contains_key(id) && self.replicas.get(id).is_none_or(Replica::is_down)
     }
@@ -83,7 +83,7 @@ impl NodeState {
         }
     }
 
-    /// Starts a replica that has failed not before `until`.
+    /// Delays the restart of a failed replica until at least `until`.
     pub(crate) fn delay_restart(&mut self, id: &ReplicaId, until: Moment) {
         if let Some(Phase::Down { due: Some(due), .. }) = self.replicas.get_mut(id).map(|replica| &mut replica.phase) {
             *due = until.max(*due);
@@ -109,8 +109,8 @@ impl NodeState {
         }
     }
 
-    /// Applies a good health check if that changes nothing but the time of the next one, and returns this time. No decision and no
-    /// report is needed then.
+    /// Fast path for a passing health check that only changes the time of the next one, which it returns. No reconciliation or report is
+    /// needed then.
     pub(crate) fn record_repeat_pass(
         &mut self,
         id: &ReplicaId,
@@ -129,7 +129,7 @@ impl NodeState {
         self.replicas.get(id).map_or(0, |replica| replica.restarts)
     }
 
-    /// Returns how often in a row the replica has failed.
+    /// Returns the replica's number of consecutive failures.
     pub(crate) fn failures(&self, id: &ReplicaId) -> u32 {
         self.replicas.get(id).map_or(0, Replica::failures)
     }
@@ -145,7 +145,7 @@ impl NodeState {
         healthy.map(|(id, _)| id)
     }
 
-    /// True if all replicas are healthy or done. The mere passing of time then leads to nothing but health checks.
+    /// True if all replicas are healthy or completed, so that only health checks can become due.
     pub(crate) fn is_steady(&self) -> bool {
         let is_steady = |replica: &Replica| replica.state() == ReplicaState::Healthy && !replica.is_crash_looping();
         self.replicas.values().all(|replica| is_steady(replica) || replica.is_done())

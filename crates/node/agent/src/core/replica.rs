@@ -20,7 +20,7 @@ use super::{CheckKind, Event, InitialState, Timings};
 /// ```
 #[derive(Debug, Clone)]
 pub(super) struct Replica {
-    /// The incarnation that runs or ran last; `None` if no usable record tells of one.
+    /// The current or last incarnation; `None` if there is no usable record of one.
     pub(super) incarnation: Option<Incarnation>,
     pub(super) phase: Phase,
     pub(super) restarts: u32,
@@ -28,17 +28,17 @@ pub(super) struct Replica {
     pub(super) waiting_for: Option<Incarnation>,
     /// True if the process must be restarted though its incarnation stays the same.
     pub(super) must_restart: bool,
-    /// The time that the process has to end before it is killed.
+    /// The grace period between the stop signal and SIGKILL.
     grace: Millis,
-    /// The time that the process runs on after it has left discovery.
+    /// The drain period: the time that the process keeps running after its removal from service discovery.
     drain: Millis,
-    /// The time to ask the process to end; `None` as long as the plan wants it.
+    /// The end of the drain period; `None` unless the replica is draining.
     drained_at: Option<Moment>,
     backoff: Backoff,
     crash_loop: CrashLoop,
     /// The restart policy of the incarnation; see [`Self::apply_restart_policy`].
     policy: RestartPolicy,
-    /// The way in which the last process ended, or the reason why none could be started.
+    /// The exit reason of the last process, or the error that kept it from starting.
     last_exit: Option<String>,
     /// The progress of a job, which runs only once. `None` for a job that has not begun, and for all other replicas.
     job: Option<JobProgress>,
@@ -67,7 +67,7 @@ pub(super) enum Phase {
         failed: bool,
     },
     Starting {
-        /// The time to repeat the cancellation of this start; `None` as long as the replica is wanted.
+        /// The time to retry cancelling this start; `None` unless it is being cancelled.
         again: Option<Moment>,
     },
     Up {
@@ -78,7 +78,7 @@ pub(super) enum Phase {
         pid: Option<u32>,
         /// The time to send SIGKILL.
         kill_at: Moment,
-        /// `None` if the process ends because it is no longer wanted. If it ends because it failed: true if it was healthy before.
+        /// `None` for a regular stop. If the process is stopped because it failed: true if it was healthy before.
         failed: Option<bool>,
     },
 }
@@ -162,12 +162,12 @@ impl Replica {
         }
     }
 
-    /// Returns true if it is restarted again and again, and its present process has not outlived the others yet.
+    /// Returns true if the replica is in a crash loop and its current process has not recovered yet.
     pub(super) fn is_crash_looping(&self) -> bool {
         self.crash_loop.recovers_at().is_some() && !matches!(self.phase, Phase::Down { due: None, .. })
     }
 
-    /// Ends the crash loop if the present process has lasted. Otherwise returns the time at which it will have.
+    /// Clears the crash loop if the current process has run for long enough. Otherwise returns the time at which it will have.
     pub(super) fn recover(&mut self, now: Moment) -> Option<Moment> {
         let Phase::Up { checks, .. } = &self.phase else { return None };
         let left = self.crash_loop.recovers_at()?.saturating_sub(checks.readiness.age(now));
@@ -197,12 +197,12 @@ impl Replica {
         matches!(self.job, Some(JobProgress::Done(_)))
     }
 
-    /// Returns how often in a row it has failed.
+    /// Returns the number of consecutive failures.
     pub(super) const fn failures(&self) -> u32 {
         self.backoff.failures()
     }
 
-    /// Returns how it ended, if this is a job that has.
+    /// Returns the exit status of a finished job.
     pub(super) const fn exit(&self) -> Option<Exit> {
         match self.job {
             Some(JobProgress::Done(exit)) => Some(exit),
@@ -242,8 +242,8 @@ impl Replica {
         }
     }
 
-    /// Follows the restart policy of `unit`, which the current incarnation has. A replica that has failed too often for
-    /// it stays down until another incarnation is planned.
+    /// Applies the restart policy of the current incarnation's `unit`. A replica that has reached its restart limit stays down until it
+    /// gets a new incarnation.
     pub(super) fn apply_restart_policy(&mut self, unit: &Unit) {
         self.policy = unit.restart;
         if let Phase::Down { due: due @ Some(_), failed: true } = &mut self.phase
@@ -278,25 +278,25 @@ impl Replica {
         self.phase = Phase::Starting { again: None };
     }
 
-    /// Records that its process is no longer wanted. Returns true if it must be asked to end now. A process that serves first runs
-    /// on for `drain`, so that its callers learn that it has left discovery.
+    /// Starts draining the process. Returns true if it must be stopped now. A serving process first keeps running for `drain`, so that its
+    /// callers notice its removal from service discovery.
     pub(super) fn begin_drain(&mut self, now: Moment) -> bool {
         let serves = self.drained_at.is_some() || self.state() == ReplicaState::Healthy;
         let drain = if serves { self.drain.duration() } else { Duration::ZERO };
         *self.drained_at.get_or_insert(now + drain) <= now
     }
 
-    /// Records that its process is wanted, even if it was unwanted for a while.
+    /// Cancels draining, because the process is desired again.
     pub(super) const fn cancel_drain(&mut self) {
         self.drained_at = None;
     }
 
-    /// Returns when to ask the process to end, if it is no longer wanted.
+    /// Returns the end of the drain period, if the replica is draining.
     pub(super) const fn drained_at(&self) -> Option<Moment> {
         self.drained_at
     }
 
-    /// Begins to end the process, because it failed or is no longer wanted.
+    /// Begins to stop the process, because it failed or is no longer desired.
     pub(super) fn stop(&mut self, failed: bool, timings: &Timings, now: Moment) {
         if let Phase::Up { pid, checks } = &self.phase {
             let health = &checks.readiness;
@@ -359,13 +359,13 @@ impl Replica {
                     self.last_exit = Some(format!("liveness check {failure}"));
                 }
             }
-            // The response came too late, or the event is of a process that is no longer this replica's.
+            // A stale check result, or an event of a previous process.
             _ => {}
         }
     }
 
-    /// Ends a job if `event` is its end, and returns true then. A job is over when its process has ended for any reason. It is also
-    /// over when it could not be started, because it may have run for a moment.
+    /// Finishes a job if `event` terminates it, and returns true then. Any exit finishes a job. So does a failed start, because the job may
+    /// have run briefly.
     fn finish_job(&mut self, event: &Event) -> bool {
         let (how, exit) = match (event, &self.phase) {
             (Event::NotStarted { message, .. }, Phase::Starting { .. }) => {
@@ -388,8 +388,8 @@ impl Replica {
     }
 }
 
-/// Returns how long a replica of `unit` runs on after it has left discovery. This is zero without ports, as nobody calls it, and
-/// for jobs, which are not in discovery.
+/// Returns the drain period for replicas of `unit`. It is zero without ports, since there are no callers, and for jobs, which are not in
+/// service discovery.
 pub(crate) fn drain(unit: &Unit) -> Millis {
     if unit.ports.is_empty() || unit.once { Millis::default() } else { unit.drain }
 }

@@ -18,7 +18,7 @@ pub(crate) struct EndpointFiles {
     files: BTreeMap<PathBuf, ServiceName>,
     /// The services in use, each with the revision of the endpoints in its files. `None` until a server has sent them.
     revisions: BTreeMap<ServiceName, Option<Revision>>,
-    /// The addresses that the files have for services of the mesh. Its proxy gets the real ones in files of its own.
+    /// The virtual addresses that the files list for mesh services. The mesh proxy gets the real ones in separate files.
     mesh: Arc<MeshTargets>,
 }
 
@@ -121,7 +121,7 @@ impl EndpointFiles {
         self.files.get(path).and_then(|service| self.revisions.get(service)).is_some_and(Option::is_some)
     }
 
-    /// Writes a file. The proxy of the mesh hears of a replica before the programs that would call it.
+    /// Writes an endpoints file. The mesh proxy's file comes first, so that it knows a replica before any caller does.
     fn write(&self, path: &Path, service: &ServiceName, endpoints: &[Endpoint]) -> bool {
         let Some(addresses) = self.mesh.get(service) else { return self.publish(path, service, endpoints) };
         self.publish(&self.dirs.mesh_endpoints_of(service), service, endpoints)

@@ -8,7 +8,7 @@ use icefield_plan::Endpoint;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-/// Resolves the host names of nodes again and again, so that no DNS query has to wait for that.
+/// Periodically resolves the host names of nodes in the background, so that DNS queries never wait for it.
 #[derive(Debug, Default)]
 pub(super) struct HostNames {
     names: BTreeMap<String, HostName>,
@@ -52,8 +52,7 @@ impl HostNames {
         gone
     }
 
-    /// Returns the next name that was looked up, with its addresses. It waits while there is none, and may be cancelled at any
-    /// time.
+    /// Waits for the next completed lookup, and returns the name with its addresses. It is cancel-safe.
     pub(super) async fn next(&mut self) -> (String, Vec<IpAddr>) {
         loop {
             let next = self.start_lookups();

@@ -23,7 +23,7 @@ use crate::{Timings};
 use crate::mesh::{MeshTargets, through_mesh};
 use crate::servers::{Servers, retry_delay};
 
-/// Follows the endpoints of services, and updates the DNS zone with them. In a large cluster it follows only those that are asked for.
+/// Watches service endpoints and updates the DNS zone. In a large cluster, it watches only the services that are queried.
 #[derive(Debug)]
 pub(crate) struct Discovery {
     dirs: DataDir,
@@ -31,7 +31,7 @@ pub(crate) struct Discovery {
     zone: Arc<RwLock<Zone>>,
     known: KnownEndpoints,
     names: HostNames,
-    /// The addresses that stand for services of the mesh.
+    /// The virtual addresses of mesh services.
     mesh: Arc<MeshTargets>,
     /// The hashes of the known lists, and of the directory, as servers have sent them.
     revisions: BTreeMap<ServiceName, Revision>,
@@ -39,7 +39,7 @@ pub(crate) struct Discovery {
     queried: QueriedServices,
 }
 
-/// The last known endpoints. They are also on disk, for an agent that starts while no server answers.
+/// The last known endpoints. They are cached on disk, in case the agent starts while no server is reachable.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 struct KnownEndpoints {
     cluster: Option<Name>,
@@ -50,14 +50,14 @@ struct KnownEndpoints {
 }
 
 impl Discovery {
-    /// The time that a server may wait for a change before it answers (long polling).
+    /// The long-poll timeout.
     const LONG_POLL_TIMEOUT: Duration = Duration::from_secs(60);
-    /// The additional time for an answer. After that, another server is asked.
+    /// The extra time for the response, after which the agent fails over to another server.
     const RESPONSE_GRACE: Duration = Duration::from_secs(1);
     /// The minimum time between two writes to disk.
     const MIN_WRITE_INTERVAL: Duration = Duration::from_secs(5);
 
-    /// Begins with the endpoints that an earlier agent knew.
+    /// Starts from the endpoints that are cached on disk.
     pub(crate) fn open(dirs: &DataDir, timings: Timings) -> Self {
         let known = record::read::<KnownEndpoints>(&dirs.services()).unwrap_or_else(|error| {
             tracing::warn!(%error, "ignoring the cached service endpoints; fetching them from a server");
@@ -95,7 +95,7 @@ impl Discovery {
         Arc::clone(&self.zone)
     }
 
-    /// Follows the endpoints; never returns. `used` are the services whose endpoints the replicas get in files.
+    /// Watches the endpoints forever. `used` are the services whose endpoints the replicas get in files.
     pub(crate) async fn run(
         mut self,
         servers: Servers,
@@ -124,7 +124,7 @@ impl Discovery {
                     answered = &mut answer => break answered,
                     () = &mut skipped => continue 'request,
                     () = cache_miss.notified() => if !self.wanted(&used.borrow()).is_subset(&followed) {
-                        // Queries for many names must not become as many requests.
+                        // Batch a burst of queries for different names into one request.
                         sleep((sent + Duration::from_millis(50)).saturating_duration_since(Instant::now())).await;
                         continue 'request;
                     },
@@ -185,7 +185,7 @@ impl Discovery {
         EndpointWatch { directory: self.directory, services: services.collect(), wait: wait.into() }
     }
 
-    /// Applies differences. Returns true if they change anything.
+    /// Applies an incremental update. Returns true if anything changed.
     fn apply_update(&mut self, update: EndpointUpdate) -> bool {
         let mut changed = self.set_cluster(update.cluster);
         self.directory = Some(update.directory);

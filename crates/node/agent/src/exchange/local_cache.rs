@@ -15,7 +15,7 @@ pub(crate) struct LocalCache {
     serving: AbortHandle,
 }
 
-/// The priority of this cache. With this one, `nix` asks it first.
+/// The substituter priority, which makes `nix` try this cache first.
 const PRIORITY: u32 = 1;
 
 impl LocalCache {
@@ -31,8 +31,7 @@ impl LocalCache {
             url.push_str(&format!("?store={dir}"));
         }
         let serving = tokio::spawn(server.run_until(Security::Plain, std::future::pending())).abort_handle();
-        // The caches that the fetcher itself asks are left out: if it cannot get a path from them, the next attempt is the one
-        // without this cache.
+        // Omit the caches that the fetcher already queries: if it cannot get a path from them, the next attempt bypasses this cache.
         let others = sources.substituters.iter().filter(|url| direct_url(url).is_none()).cloned();
         let substituters = std::iter::once(url).chain(others).collect();
         let sources = Sources { substituters, ignore_narinfo_cache: true, ..sources.clone() };

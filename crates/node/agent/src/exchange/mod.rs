@@ -1,7 +1,6 @@
-//! Exchanges closures and packages with other nodes. This node serves what its store has and what it is currently fetching. It fetches
-//! what it lacks from the nodes that the leading server names, nearest first. Whoever sends a closure, it must be signed by a key that
-//! is trusted here, or match the manifest that the servers have for it.
-//! Packages need no signature, because their hash proves their contents.
+//! Peer-to-peer distribution of closures and packages. This node serves what is in its store and what it is currently downloading. It
+//! fetches missing paths from the peers that the leader names, nearest first. A closure from any source must be signed by a trusted key, or
+//! match the servers' manifest. Packages need no signature, because they are content-addressed.
 
 mod local_cache;
 pub(crate) mod packages;
@@ -49,15 +48,15 @@ const MAX_UPLOADS: usize = 16;
 const MAX_CONNECTIONS: usize = 256;
 /// The maximum number of NARs that are fetched at once.
 const MAX_DOWNLOADS: usize = 4;
-/// The time that a server may take to say which nodes have a closure. Without a response, only the configured caches are asked.
+/// The timeout for looking up the peers that have a closure. After it, only the configured binary caches are used.
 const PEER_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same time for a package. It is longer, because without a response the package comes from the servers, which are busy then.
+/// The peer lookup timeout for a package. It is longer, because the fallback is to download from the servers, which are already busy then.
 const PACKAGE_LOOKUP_TIMEOUT: Duration = Duration::from_secs(30);
-/// The pause before the servers are asked again.
+/// The delay before a peer lookup is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// The time for which servers are not asked again about a closure that this node does not need.
+/// The time to remember that this node does not need a closure, before checking with the servers again.
 const NEGATIVE_CACHE_TTL: Duration = Duration::from_secs(5);
-/// The time for which a closure that others have asked for is kept, if this node does not come to need it.
+/// The time to keep a download that peers requested but this node has not used.
 const UNUSED_TTL: Duration = Duration::from_secs(1800);
 
 /// The exchange of closures with other nodes, and the closures that this node is fetching.
@@ -73,9 +72,9 @@ pub(crate) struct Exchange {
     /// The packages that are unpacked here.
     packages: UnpackedPackages,
     downloads: Mutex<HashMap<PathHash, Download>>,
-    /// The closures that others have asked for and that this node does not need, each with the time when that was found out.
+    /// Closures that peers requested but this node does not need, each with the time of that result.
     negative_cache: Mutex<HashMap<PathHash, Instant>>,
-    /// Locked while the fetching of a closure begins.
+    /// Serializes the start of downloads.
     start_lock: tokio::sync::Mutex<()>,
 }
 
@@ -91,8 +90,8 @@ struct Download {
 }
 
 impl Exchange {
-    /// Prepares the exchange with the nodes that `servers` know. What has been fetched is kept in the directory for that in `dirs` until
-    /// it is in the store. Without a `config`, this node takes no part, and gets packages from the servers alone.
+    /// Creates the exchange. Downloads are staged in `dirs` until they are in the store. Without a `config`, peer-to-peer distribution is
+    /// disabled, and packages come only from the servers.
     pub(crate) fn new(
         node: Name,
         servers: Servers,
@@ -184,7 +183,7 @@ impl Exchange {
         self.clear(hash);
     }
 
-    /// Returns the nodes that have a closure, according to the leading server, or `None` if it does not answer within `time_limit`.
+    /// Asks the leader which nodes have a closure. Returns `None` if it does not respond within `time_limit`.
     async fn find_peers(&self, hash: PathHash, time_limit: Duration) -> Option<ClosurePeers> {
         let ask = async {
             loop {
@@ -236,7 +235,7 @@ impl Exchange {
         Some(download)
     }
 
-    /// Deletes closures that others have asked for and that this node did not come to need.
+    /// Deletes downloads that peers requested but this node never used.
     fn delete_unused(&self) {
         let mut downloads = self.downloads();
         let unused = |one: &Download| one.since.elapsed() > UNUSED_TTL && Arc::strong_count(&one.fetcher) == 1;

@@ -61,7 +61,7 @@ impl PeerSecurity {
         urls.iter().map(source).collect()
     }
 
-    /// Returns the caches that are asked on behalf of `nix`, see [`direct_url`].
+    /// Returns the binary caches that are queried on behalf of `nix`; see [`direct_url`].
     pub(super) fn upstreams(&self, sources: &Sources) -> Vec<Source> {
         let urls = sources.substituters.iter().filter_map(|url| direct_url(url));
         urls.filter_map(|url| Some(Source::new(url, self.upstream(url)?))).collect()
@@ -84,8 +84,8 @@ impl PeerSecurity {
     }
 }
 
-/// Returns the URL at which a cache can be asked without `nix`; `None` if only `nix` can ask it. The URL must begin with `http://`
-/// or `https://`, and its only parameter may be the store directory.
+/// Returns the URL at which a cache can be queried directly; `None` if only `nix` supports it. The URL must begin with `http://` or
+/// `https://`, and its only parameter may be the store directory.
 pub(super) fn direct_url(url: &str) -> Option<&str> {
     let (url, query) = url.split_once('?').unwrap_or((url, ""));
     let usual = query.is_empty() || (query.starts_with("store=") && !query.contains('&'));

@@ -13,7 +13,7 @@ use zeroize::Zeroizing;
 
 use super::{FileError, RenderedFile};
 
-/// The data that files are made from, besides the unit and the replica.
+/// The inputs for rendering files, besides the unit and the replica.
 pub(crate) struct FileData<'a> {
     pub(crate) secrets: &'a BTreeMap<Name, SecretValue>,
     pub(crate) endpoints: BTreeMap<ServiceRef, Vec<Peer>>,
@@ -24,7 +24,7 @@ pub(crate) fn contain_secrets(unit: &Unit) -> bool {
     matches!(unit.run, Run::Gateway {}) || unit.files.values().any(|file| !file.secrets().is_empty())
 }
 
-/// The files of a replica, complete except for the texts of its templates.
+/// The files of a replica before its templates are rendered.
 pub(crate) struct FileDrafts {
     files: Vec<RenderedFile>,
     templates: Vec<Template>,
@@ -41,7 +41,7 @@ struct Template {
     at: usize,
 }
 
-/// Collects everything that the files of a replica are made from. They are to be in `directory` on the node.
+/// Collects the inputs for a replica's files, which will be written to `directory`.
 ///
 /// # Errors
 /// Something is missing. The message names it, but reveals no content of the files.

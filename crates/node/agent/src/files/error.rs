@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use icefield_spec::template::TemplateError;
 use icefield_spec::{Bytes, Name};
 
-/// An error of making or writing the files of a replica. It reveals nothing of their content.
+/// An error while rendering or writing a replica's files. It never includes their content.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FileError {
     /// A template cannot be rendered. `file` is the declared path of its file.

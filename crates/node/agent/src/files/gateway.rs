@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 
 use super::RenderedFile;
 
-/// Returns the file in `directory` that the proxy of the gateway `name` follows. The proxy notices changes by itself.
+/// Returns the proxy config file in `directory` for the gateway `name`. The proxy reloads it automatically.
 pub(crate) fn proxy_config(
     (name, planned): (&ServiceName, &PlannedGateway),
     values: &BTreeMap<Name, SecretValue>,
@@ -31,7 +31,7 @@ pub(crate) fn proxy_config(
     proxy_file(config, host, directory)
 }
 
-/// Returns the file in `directory` for any proxy, with the agent's program in it.
+/// Returns the config file in `directory` for any proxy. It includes the agent's executable, so that an upgrade replaces the worker.
 pub(crate) fn proxy_file(
     mut config: ProxyConfig,
     host: &DriverHost,

@@ -15,7 +15,7 @@ pub(crate) struct RenderedFile {
     pub(crate) path: PathBuf,
     pub(crate) content: Zeroizing<Vec<u8>>,
     pub(crate) mode: u32,
-    /// True if the file is mounted into a container, which would not see another file at the same path.
+    /// True if the file is bind-mounted into a container, which would not see a replacement by rename.
     pub(crate) is_mounted: bool,
     /// True if the file stays root's, because its container could remount it writable.
     pub(crate) is_root_owned: bool,
@@ -32,8 +32,7 @@ impl RenderedFile {
         read.is_err() || *found != *self.content
     }
 
-    /// Writes the file for those with `access`. A reader sees the previous file or this one, never a part, unless the file is
-    /// mounted.
+    /// Writes the file with the permissions of `access`. The write is atomic unless the file is bind-mounted.
     pub(crate) fn write(&self, access: Access) -> Result<(), FileError> {
         self.replace(access).map_err(|source| FileError::Write { path: self.path.clone(), source })
     }

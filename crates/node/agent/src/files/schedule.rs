@@ -18,9 +18,9 @@ pub(crate) struct ReloadSchedule {
 }
 
 impl ReloadSchedule {
-    /// The time after which a replica that had to wait for unhealthy ones on its node tries again.
+    /// The retry delay for a restart that is blocked by unhealthy replicas on this node.
     const RETRY_DELAY: Duration = Duration::from_millis(500);
-    /// The longest time that its index makes a replica wait.
+    /// The upper bound of the per-index restart delay.
     const MAX_STAGGER: Duration = Duration::from_secs(600);
 
     /// Schedules a check of all files at `moment`, unless there is one already.

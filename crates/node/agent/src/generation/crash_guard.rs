@@ -4,22 +4,21 @@ use icefield_plan::GenerationNumber;
 use icefield_runtime::data::record::{self, Durability};
 use icefield_runtime::time::Moment;
 
-/// Records on disk that a generation is being applied, until the agent has run well with it for a while.
+/// Keeps a marker on disk while a generation is being applied, until the agent has been stable with it for a while.
 ///
-/// If the agent ends before that, the next one finds the record: something in that generation may have crashed the agent, and would
-/// crash the next one as well.
+/// If the agent dies before that, the next one finds the marker: the generation may have caused the crash, and could cause a crash loop.
 #[derive(Debug)]
 pub(super) struct CrashGuard {
     path: PathBuf,
     due: Option<(Moment, GuardEvent)>,
 }
 
-/// An event that is due at a time.
+/// A timer event of the crash guard.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum GuardEvent {
-    /// The agent has run with the newest generation for so long that it will not crash on it.
+    /// The agent has run the newest generation for long enough to consider it safe.
     Stable,
-    /// The newest generation is in doubt, and no server has said whether there is a newer one.
+    /// The newest generation is quarantined, and the wait for a newer one has timed out.
     ServerTimeout,
 }
 
@@ -54,8 +53,8 @@ impl CrashGuard {
         self.due.map(|(at, _)| at)
     }
 
-    /// Lets the next agent apply the generation at once, because this one ends normally. If the generation is still in doubt, the
-    /// record stays.
+    /// Removes the marker on a clean shutdown, so that the next agent applies the generation immediately. It stays if the generation is
+    /// still quarantined.
     pub(super) fn shut_down(&mut self) {
         if !matches!(self.due, Some((_, GuardEvent::ServerTimeout))) {
             self.clear();

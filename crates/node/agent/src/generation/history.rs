@@ -13,7 +13,7 @@ use crate::closures::planned_closures;
 /// The number of generations that are kept.
 const MAX_GENERATIONS: usize = 20;
 
-/// The directory with the kept generations, and the closures that each of them needs.
+/// The retained generations on disk, and the closures that each of them needs.
 #[derive(Debug)]
 pub(super) struct GenerationHistory {
     directory: PathBuf,

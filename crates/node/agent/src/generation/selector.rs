@@ -23,7 +23,7 @@ pub(crate) struct GenerationSelector {
 }
 
 impl GenerationSelector {
-    /// Reads what an earlier agent has left in its data directory.
+    /// Restores the state from the data directory.
     pub(crate) fn open(dirs: &DataDir, node: Name, timings: Timings) -> Self {
         let (store, problem) = GenerationStore::open(dirs.generation(), node);
         if let Some(problem) = &problem {
@@ -112,7 +112,7 @@ impl GenerationSelector {
         }
     }
 
-    /// Does what is due. Returns true if the current generation must be applied now.
+    /// Handles expired timers. Returns true if the current generation must be applied now.
     pub(crate) fn check(&mut self, now: Moment) -> bool {
         match self.crash_guard.due(now) {
             Some(GuardEvent::Stable) => {
@@ -129,7 +129,7 @@ impl GenerationSelector {
         self.crash_guard.next()
     }
 
-    /// Records that the agent ends normally, and not because of its generation.
+    /// Records a clean shutdown.
     pub(crate) fn shut_down(&mut self) {
         self.crash_guard.shut_down();
     }

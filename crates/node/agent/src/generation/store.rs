@@ -56,12 +56,13 @@ impl GenerationStore {
         (Self { path, node, newest, quarantined: false }, problem)
     }
 
-    /// Returns the newest generation, unless it is in doubt.
+    /// Returns the newest generation, unless it is quarantined.
     pub(super) fn newest(&self) -> Option<&Generation> {
         if self.quarantined { None } else { self.newest.as_ref() }
     }
 
-    /// Puts the newest generation in doubt: it is not applied until a newer one is accepted or [`GenerationStore::lift_quarantine`] is called.
+    /// Quarantines the newest generation: it is not applied until a newer one is accepted or [`GenerationStore::lift_quarantine`] is
+    /// called.
     pub(super) const fn quarantine(&mut self) {
         self.quarantined = self.newest.is_some();
     }
@@ -74,12 +75,12 @@ impl GenerationStore {
         self.quarantined = false;
     }
 
-    /// Returns the number of the newest generation, even if that is in doubt; 0 if there is none.
+    /// Returns the number of the newest generation, even if it is quarantined; 0 if there is none.
     pub(super) fn number(&self) -> GenerationNumber {
         self.newest.as_ref().map_or(GenerationNumber::NONE, |newest| newest.number)
     }
 
-    /// Accepts a generation that a server offers, if it is newer. It is safely on disk before anybody applies it.
+    /// Accepts a generation from a server if it is newer. It is persisted before it is applied.
     ///
     /// While the servers recover from a restore, the replicas with volumes stay those of the previous generation.
     pub(super) fn offer(&mut self, mut offered: Generation) -> Result<Offer, RecordError> {

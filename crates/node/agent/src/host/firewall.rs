@@ -98,7 +98,7 @@ impl NodePorts {
 
     /// Removes and returns the ports that belong to the machine's own programs, such as sshd.
     ///
-    /// A replica starts only once the table has its ports. So whatever else uses a port that is not in `applied` is no replica.
+    /// A replica starts only once the table has its ports, so anything bound to a port outside `applied` is not a replica.
     fn remove_occupied(&mut self, applied: Option<&Self>, used: impl Iterator<Item = SocketAddr>) -> BTreeSet<u16> {
         let is_applied =
             |port: u16| applied.is_some_and(|table| table.private.contains(port) || table.public.contains(port));

@@ -1,4 +1,4 @@
-//! Keeps services from the metadata service of their cloud, which has the machine's credentials and its join token.
+//! Blocks services from the cloud metadata service (IMDS), which holds the machine's credentials and its join token.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -18,6 +18,6 @@ pub struct HostConfig {
     pub resolv_conf: Option<std::path::PathBuf>,
     /// True if only other nodes may connect to replicas, except at public ports. It needs root and `nft`.
     pub firewall: bool,
-    /// True if services are kept from the cloud's metadata service; `None` leaves the machine's rules alone. It needs root and `nft`.
+    /// True to block services from the cloud metadata service; `None` leaves the host's rules unchanged. It needs root and `nft`.
     pub blocks_metadata: Option<bool>,
 }

@@ -1,7 +1,7 @@
-//! Keeps the agent first in the machine's `resolv.conf`, so that plain programs resolve the names of services.
+//! Keeps the agent first in the host's `resolv.conf`, so that processes outside sandboxes can resolve service names.
 //!
-//! The other name servers stay. While no agent runs, the kernel refuses queries to its loopback address at once, and resolvers go on
-//! to the next one.
+//! The other name servers stay. While the agent is down, queries to its loopback address fail immediately, and resolvers fall back to the
+//! next server.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};

@@ -5,7 +5,7 @@ use icefield_spec::{Bytes, ServiceName};
 
 use super::destination::Rejections;
 
-/// The recent trouble with a log sink, and what the servers know of it.
+/// The recent failures of a log sink, and what was last reported to the servers.
 #[derive(Debug)]
 pub(super) struct RecentFailures {
     current: LogSinkFailure,
@@ -24,7 +24,7 @@ impl RecentFailures {
         Self { current: LogSinkFailure::none(sink), last: None, reported: None }
     }
 
-    /// Sets the reason why the sink gets nothing, if so.
+    /// Sets or clears the current delivery error.
     pub(super) fn set_failure(&mut self, reason: Option<String>) {
         self.current.failure = reason.map(Line::from);
     }
@@ -45,7 +45,7 @@ impl RecentFailures {
         }
     }
 
-    /// Returns the trouble if it is news for the servers.
+    /// Returns the failure status if it needs to be reported again.
     pub(super) fn take_update(&mut self, now: Instant) -> Option<LogSinkFailure> {
         if self.last.is_some_and(|last| now - last > Self::TTL) {
             let failure = self.current.failure.take();
@@ -67,7 +67,7 @@ impl RecentFailures {
         })
     }
 
-    /// Returns the trouble, whether it is news or not.
+    /// Returns the current failure status.
     pub(super) fn current(&self) -> LogSinkFailure {
         self.current.clone()
     }

@@ -4,8 +4,8 @@ use icefield_plan::ReplicaId;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct LogLine {
     pub(super) replica: ReplicaId,
-    /// The time in nanoseconds since 1970. The log knows milliseconds. The rest keeps lines in order, and equal lines apart, which
-    /// Loki would take for one.
+    /// The Unix time in nanoseconds. Logs have millisecond resolution; the lower digits keep lines ordered, and keep Loki from
+    /// deduplicating identical ones.
     pub(super) nanos: u64,
     pub(super) text: String,
 }

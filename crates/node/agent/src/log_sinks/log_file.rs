@@ -27,7 +27,7 @@ pub(super) struct LogFile {
 
 /// Opens the files of a replica's log, the oldest first. Logs of earlier runs that the node still keeps are part of it.
 pub(super) fn open_log(dirs: &DataDir, id: &ReplicaId) -> Vec<LogFile> {
-    // The log of a replica that ends moves to the others. So it is opened first: no file is missing from both places.
+    // The live log is moved to the archive when its replica is removed. Opening it first ensures that no file is missed.
     let mut present = open_files(&dirs.replica(id).log());
     let ended = archived_logs::of_replica(dirs, id, Timestamp::EPOCH);
     let mut files: Vec<LogFile> = ended.iter().flat_map(|log| open_files(log)).collect();

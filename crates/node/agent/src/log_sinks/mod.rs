@@ -1,13 +1,13 @@
-//! The output of replicas for log sinks.
+//! Ships the logs of replicas to log sinks.
 //!
-//! A task for each sink reads the log files and sends what is new. The files are its buffer: it keeps no output in memory that the
-//! sink has not accepted, only its place in the files. So a sink that is slow or away costs nothing but its own output.
+//! One worker per sink tails the log files. The files are its buffer: it keeps only its position in them, and no unacknowledged output in
+//! memory. So a slow or unreachable sink affects nothing but its own delivery.
 //!
-//! - `log_file` finds the files of a replica's log, and tells them apart after rotations.
-//! - `progress` is the place in these files that a sink has reached, also on disk.
-//! - `reader` takes the next lines of all replicas in turn.
-//! - `worker` sends them, and tries again after failures.
-//! - `destination` has a file for each protocol.
+//! - `log_file` finds a replica's log files, and identifies them across rotations.
+//! - `progress` is a sink's persistent checkpoint in these files.
+//! - `reader` reads the next lines of all replicas, round-robin.
+//! - `worker` sends them, and retries with backoff.
+//! - `destination` has one module per protocol.
 
 mod destination;
 mod failures;
@@ -65,7 +65,7 @@ impl LogSinks {
         Self { dirs, context: Arc::new(context), events, sinks: BTreeMap::new(), has_plan: false }
     }
 
-    /// Starts, changes and ends tasks as `plan` says. `is_used` is true for a sink that gets the output of a running replica.
+    /// Starts, reconfigures and stops workers to match the node config. `is_used` is true for a sink that covers a running replica.
     pub(crate) fn update(
         &mut self,
         plan: &NodeConfig,
@@ -86,7 +86,7 @@ impl LogSinks {
                 }
             }
         }
-        // The plan has no sink whose replicas have all left this node, but the end of their output must still be sent.
+        // The node config drops a sink once all of its replicas have left this node, but their remaining output must still be flushed.
         let is_removed = |sink: &LogSink| plan.replicas.keys().any(|replica| sink.covers(&replica.service));
         let dirs = &self.dirs;
         let mut draining = BTreeMap::<Option<String>, usize>::new();
@@ -108,8 +108,8 @@ impl LogSinks {
         });
     }
 
-    /// Goes on with the sinks that an earlier agent had and `plan` does not have. Those with secrets cannot go on, because the
-    /// servers give a node only the secrets of its plan.
+    /// Resumes draining the sinks of a previous agent that are no longer in the node config. Those with secrets cannot be resumed, because
+    /// a node only gets the secrets of its current config.
     fn resume_others(&mut self, plan: &NodeConfig) {
         for (name, sink) in progress::others(&self.dirs, plan) {
             if sink.secret_names().is_empty() {
@@ -134,7 +134,7 @@ impl LogSinks {
         RunningSink { config, status: LogSinkFailure::none(name.clone()), task: tokio::spawn(worker.run().in_current_span()) }
     }
 
-    /// Takes a report of a task, and ends the task if it has sent everything.
+    /// Handles a worker's report, and stops the worker once it has drained.
     pub(crate) fn on_report(&mut self, SinkReport { status, is_drained }: SinkReport) {
         let Some(running) = self.sinks.get_mut(&status.sink) else { return };
         // A new plan may have changed this meanwhile.
@@ -146,7 +146,7 @@ impl LogSinks {
         }
     }
 
-    /// Returns the sinks that do not get everything.
+    /// Returns the status of the sinks that are failing or losing lines.
     pub(crate) fn failures(&self) -> Vec<LogSinkFailure> {
         let failures = self.sinks.values().map(|running| &running.status);
         failures.filter(|status| **status != LogSinkFailure::none(status.sink.clone())).cloned().collect()

@@ -12,7 +12,8 @@ use serde::{Deserialize, Serialize};
 
 use super::log_file::LogFile;
 
-/// The output that a log sink has accepted from this node. It is kept on disk, so that the next agent continues there.
+/// The positions up to which a log sink has acknowledged this node's output. They are persisted, so that delivery resumes after an agent
+/// restart.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Checkpoint {
     /// The time when this node got the log sink. Earlier output is not sent.
@@ -22,12 +23,12 @@ pub(super) struct Checkpoint {
     pub(super) replicas: BTreeMap<ReplicaId, Position>,
 }
 
-/// A place in the log of a replica.
+/// A position in a replica's log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Position {
     /// The file, as [`LogFile::begun`].
     pub(super) file: Timestamp,
-    /// The place in the file, in bytes.
+    /// The byte offset in the file.
     pub(super) offset: u64,
     /// The files from there on, and how much of each was still to be sent. They show how much is lost when files are deleted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -35,7 +36,7 @@ pub(super) struct Position {
 }
 
 impl Checkpoint {
-    /// Reads the progress of a log sink. A new one begins now.
+    /// Reads the checkpoint of a log sink. A new sink starts at the current time.
     pub(super) fn open(dirs: &DataDir, name: &ServiceName, sink: &LogSink) -> Self {
         let begin = |since| Self { since, sink: sink.clone(), replicas: BTreeMap::new() };
         match record::read(&path(dirs, name)) {
@@ -97,7 +98,7 @@ impl Position {
     }
 }
 
-/// Deletes the progress of a log sink.
+/// Deletes the checkpoint of a log sink.
 pub(super) fn delete(dirs: &DataDir, sink: &ServiceName) {
     if let Err(error) = record::delete(&path(dirs, sink)) {
         tracing::warn!(%sink, %error, "cannot delete the checkpoint");

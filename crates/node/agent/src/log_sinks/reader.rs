@@ -18,7 +18,7 @@ pub(super) struct Reader {
     dirs: DataDir,
     sink: ServiceName,
     progress: Checkpoint,
-    /// The progress on disk.
+    /// The checkpoint as last saved.
     saved: Option<Checkpoint>,
     /// The inode and the size of the newest log file of each replica whose output was all sent.
     settled: BTreeMap<ReplicaId, (u64, u64)>,
@@ -33,7 +33,7 @@ pub(super) struct Reader {
 pub(super) struct Batch {
     pub(super) lines: Vec<LogLine>,
     bytes: usize,
-    /// The progress that is made when the lines are accepted.
+    /// The positions to commit once the batch is acknowledged.
     positions: Vec<(ReplicaId, Position)>,
     /// True if some output is not in the batch yet, such as the beginning of a line.
     pub(super) is_partial: bool,
@@ -50,10 +50,9 @@ impl Batch {
 }
 
 impl Reader {
-    /// The size of the output that is read at once, and the most that a batch has of one replica. Others shall not wait for one that
-    /// writes a lot.
+    /// The read size, and the per-replica limit of a batch, so that a noisy replica cannot starve the others.
     const CHUNK_SIZE: usize = 64 << 10;
-    /// The time after which the beginning of a line is sent without its end.
+    /// The time after which a line without a newline is flushed.
     const PARTIAL_LINE_TIMEOUT: Duration = Duration::from_secs(5);
 
     pub(super) const fn new(dirs: DataDir, sink: ServiceName, progress: Checkpoint) -> Self {
@@ -95,7 +94,7 @@ impl Reader {
         batch
     }
 
-    /// Notes that the sink has accepted all lines of `batch`, or has refused them for good.
+    /// Commits `batch`, after the sink has accepted or permanently rejected its lines.
     pub(super) fn accept(&mut self, batch: Batch) {
         self.last = batch.lines.last().map(|line| line.replica.clone());
         self.progress.replicas.extend(batch.positions);

@@ -15,20 +15,20 @@ use super::reader::{Batch, Reader};
 use crate::agent_loop::AgentEvent;
 use crate::secrets::MissingSecret;
 
-/// The instructions for a [`Worker`].
+/// The configuration of a [`Worker`].
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct WorkerConfig {
     pub(super) sink: LogSink,
     /// The secrets that the sink uses, or the reason why they are not there.
     pub(super) secrets: Result<BTreeMap<Name, SecretValue>, MissingSecret>,
-    /// True if no more output will follow, and the worker ends when the sink has everything.
+    /// True if no more output will follow, so the worker stops once it has flushed everything.
     pub(super) is_draining: bool,
 }
 
-/// The news from a [`Worker`].
+/// A status update from a [`Worker`].
 pub(crate) struct SinkReport {
     pub(super) status: LogSinkFailure,
-    /// True if everything was sent after an order that was the last.
+    /// True if a draining worker has flushed everything.
     pub(super) is_drained: bool,
 }
 
@@ -44,7 +44,7 @@ pub(super) struct Worker {
 impl Worker {
     /// The interval at which logs are checked for new output.
     const INTERVAL: Duration = Duration::from_secs(1);
-    /// The longest pause after a failure.
+    /// The maximum backoff after a failure.
     const MAX_BACKOFF: Duration = Duration::from_secs(60);
     /// The number of failures in a row after which they are reported. A single one may be a restart of the sink.
     const REPORT_THRESHOLD: u32 = 2;
@@ -60,7 +60,7 @@ impl Worker {
             let target = match destination.take() {
                 Some((before, target)) if before == (config.sink.to.clone(), config.secrets.clone()) => Ok(target),
                 _ => config.secrets.clone().map_err(|error| Failure::new(error.to_string())).and_then(|secrets| {
-                    // A new address or a new secret deserves a new try at once.
+                    // Retry immediately with a new address or secret.
                     failures = 0;
                     Destination::new(&config.sink, &secrets, &self.context)
                 }),
@@ -139,8 +139,7 @@ impl Worker {
     }
 }
 
-/// Returns the time to wait after the last of `failures` in a row. It is random, so that the nodes of a fleet do not all come back at
-/// the same moment.
+/// Returns the backoff after `failures` consecutive failures. Jitter avoids a thundering herd of nodes.
 fn backoff_after(failures: u32) -> Duration {
     let max_length = Worker::INTERVAL.saturating_mul(1 << failures.min(6)).min(Worker::MAX_BACKOFF);
     let random = RandomState::new().build_hasher().finish() % 1_000;

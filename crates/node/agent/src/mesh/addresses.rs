@@ -25,11 +25,11 @@ pub(super) const REDIRECTED: AddressRange =
 /// The range in which any user can listen.
 const LOOPBACK: AddressRange = AddressRange { first: Ipv4Addr::new(127, 128, 0, 0), prefix: 9, block: 1 << 8 };
 
-/// The addresses in use. They are on disk, because running programs know them.
+/// The allocated virtual addresses. They are persisted, because running replicas have them cached.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct AddressBook {
     pub(crate) targets: MeshTargets,
-    /// True if they are for the firewall.
+    /// True if they are in the range that the firewall redirects.
     pub(crate) is_redirected: bool,
     /// True once the proxy has run. Before that, replicas that were there before the mesh keep calling each other directly.
     pub(crate) is_published: bool,
@@ -47,7 +47,7 @@ impl AddressBook {
         }
     }
 
-    /// Returns the book for `desired`. Services keep their addresses. Those for which the range has no room are left out.
+    /// Allocates addresses for `desired`. Existing services keep theirs. Services are skipped if the range is exhausted.
     pub(crate) fn with(&self, desired: &BTreeMap<ServiceName, MeshTarget>, is_redirected: bool) -> Self {
         let range = if is_redirected { REDIRECTED } else { LOOPBACK };
         let blocks = (1 << (32 - range.prefix)) / range.block;
@@ -68,7 +68,7 @@ impl AddressBook {
     }
 }
 
-/// Returns the numbers of a service's ports at its addresses. Fixed ones stay, unless the proxy could not listen there.
+/// Returns a service's virtual port numbers. Fixed ports keep their number, unless the proxy could not bind it.
 fn ports(target: &MeshTarget, first: Ipv4Addr, is_redirected: bool) -> BTreeMap<Name, u16> {
     let fixed = |number: &Option<u16>| number.filter(|number| is_redirected || *number >= 1_024);
     let mut taken: BTreeSet<u16> = target.ports.values().filter_map(fixed).collect();

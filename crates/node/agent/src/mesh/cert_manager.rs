@@ -24,20 +24,20 @@ use crate::agent_loop::AgentEvent;
 use crate::files::{FileError, proxy_file};
 use crate::servers::Servers;
 
-/// The memory that the proxy must have for each connection, in bytes. Refusing one is better than being killed with all.
+/// The proxy's memory budget per connection, in bytes. Rejecting one connection is better than losing all to an OOM kill.
 const MEMORY_PER_CONNECTION: u64 = 64 << 10;
-/// The time after which the firewall gets its rules again. Reloading a machine's own rules often deletes all others.
+/// The interval at which the firewall rules are reapplied. Reloading the host's firewall often flushes all tables.
 const REAPPLY_INTERVAL: Duration = Duration::from_secs(10);
-/// The longest wait for a server.
+/// The timeout for a request to a server.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The mesh that a node is to have.
+/// The desired mesh state of a node.
 #[derive(Clone, PartialEq)]
 pub(crate) struct MeshInput {
     /// The configuration of the proxy, without certificates.
     pub(crate) config: MeshConfig,
     pub(crate) zone: Option<String>,
-    /// The replicas that it is made for.
+    /// The replicas that the configuration covers.
     pub(crate) replicas: BTreeSet<ReplicaId>,
     /// The proxy's replica and its user, if it has one of its own.
     pub(crate) proxy: Option<(ReplicaId, Option<u32>)>,
@@ -51,7 +51,7 @@ pub(crate) struct MeshInput {
     pub(crate) is_closed: bool,
 }
 
-/// The progress of the mesh on this node.
+/// The observed mesh state of this node.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct MeshState {
     /// True if the proxy has a configuration to start with.
@@ -61,7 +61,7 @@ pub(crate) struct MeshState {
     pub(crate) problem: Option<String>,
 }
 
-/// The task that makes the proxy and the firewall follow the [`MeshInput`].
+/// The task that renews the mesh certificates, and reconciles the proxy and the firewall with the [`MeshInput`].
 pub(crate) struct MeshCertManager {
     pub(crate) servers: Servers,
     pub(crate) node: Name,
@@ -71,13 +71,13 @@ pub(crate) struct MeshCertManager {
     pub(crate) input: watch::Receiver<Option<MeshInput>>,
 }
 
-/// The things that the keeper has done so far.
+/// The working state of a [`MeshCertManager`].
 #[derive(Default)]
 struct MeshProgress {
     /// The certificate and key of each service, with the [`MeshCertManager::trust`] that the node had when it was issued.
     credentials: BTreeMap<ServiceName, (String, Option<Revision>)>,
     authorities: String,
-    /// The input that the firewall has, and since when.
+    /// The input that was last applied to the firewall, and when.
     applied: Option<(MeshInput, Instant)>,
     reported: BTreeSet<DeniedCall>,
     /// The reason why a certificate is missing or old, and the time of the next attempt.
@@ -186,7 +186,7 @@ impl MeshCertManager {
         read_from_proxy(&self.drivers.host.dirs.replica(&input.proxy.as_ref()?.0).work().join(MeshReport::FILE))
     }
 
-    /// Gets the certificates that are missing or due. Returns true if there are new ones.
+    /// Requests the certificates that are missing or due for renewal. Returns true if any were issued.
     async fn renew(&self, input: &MeshInput, progress: &mut MeshProgress) -> bool {
         if progress.refused.as_ref().is_some_and(|(_, next)| Instant::now() < *next) {
             return false;
@@ -197,7 +197,7 @@ impl MeshCertManager {
             *issued_with == trust && ServiceCredential::from_pem(pem).is_ok_and(|own| own.renew_at() > unix_time())
         };
         progress.refused = None;
-        // A service that has left the plan keeps its certificate while its last replica ends, and gets no other one.
+        // A service that has left the node config keeps its certificate while its last replica terminates, but gets no renewal.
         for service in input.replicas.iter().map(|id| &id.service).collect::<BTreeSet<_>>() {
             if progress.credentials.get(service).is_some_and(is_fresh) {
                 continue;
@@ -205,7 +205,7 @@ impl MeshCertManager {
             match timeout(REQUEST_TIMEOUT, self.issue(service)).await.unwrap_or_else(|_| Err("no server is reachable".into())) {
                 Ok((pem, authorities)) => {
                     let credential = (pem, trust);
-                    // A node whose clock is far ahead would ask again at once, for ever.
+                    // A node whose clock is far ahead would otherwise renew in a tight loop.
                     if !is_fresh(&credential) {
                         progress.refused =
                             Some(("the node's clock is hours ahead of the servers'".into(), Instant::now() + REAPPLY_INTERVAL));
@@ -232,7 +232,7 @@ impl MeshCertManager {
         Ok((answer.certificate + &key.to_pem(), answer.bundle.to_pem()))
     }
 
-    /// Tells the servers of the calls that they have not heard of.
+    /// Reports new denied calls to the servers.
     async fn report(&self, denied: Vec<DeniedCall>, progress: &mut MeshProgress) {
         progress.reported.retain(|call| denied.contains(call));
         let new = denied.into_iter().filter(|call| !progress.reported.contains(call));
@@ -247,7 +247,7 @@ impl MeshCertManager {
 }
 
 impl MeshProgress {
-    /// Takes over the certificates of an earlier agent, so that its successor needs no server.
+    /// Loads the certificates of the previous agent, so that a restart works without a server.
     fn resumed(dirs: &DataDir, trust: Option<Revision>) -> Self {
         let text = fs::read(dirs.mesh().join(ProxyConfig::FILE)).ok().map(zeroize::Zeroizing::new);
         let Some(mesh) = text.and_then(|text| serde_json::from_slice::<ProxyConfig>(&text).ok()?.mesh) else {
@@ -261,7 +261,7 @@ impl MeshProgress {
     }
 }
 
-/// Reads a file that the proxy has written. Its user could put anything there.
+/// Reads a file that the proxy has written. Its content is untrusted.
 pub(crate) fn read_from_proxy<T: serde::de::DeserializeOwned>(path: &Path) -> Option<T> {
     let file = rustix::fs::open(path, OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty()).ok()?;
     serde_json::from_reader(io::BufReader::new(File::from(file).take(1 << 20))).ok()

@@ -15,15 +15,15 @@ fn deletion(family: &str) -> String {
     format!("table {family} icefield_mesh\ndelete table {family} icefield_mesh\n")
 }
 
-/// The tables of nftables for the mesh. Its methods block.
+/// The nftables tables of the mesh. All methods block.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Firewall {
-    /// The program `nft`.
+    /// The path of `nft`.
     pub(crate) program: PathBuf,
 }
 
 impl Firewall {
-    /// Replaces the tables in one step. `proxy` is the user of the proxy.
+    /// Replaces the tables atomically. `proxy` is the proxy's UID.
     pub(super) fn apply(&self, input: &MeshInput, proxy: u32) -> io::Result<()> {
         // A connection needs a route before the firewall sees it, and a node need not have a default one.
         netlink::add_loopback_route(REDIRECTED.first, REDIRECTED.prefix)?;
@@ -57,7 +57,7 @@ impl Firewall {
     }
 }
 
-/// The condition for the first packet of a connection. Those that are open already stay so.
+/// Matches only the SYN of a new connection, so established ones are unaffected.
 const TCP_SYN: &str = "tcp flags & (syn | ack) == syn";
 
 fn redirected_range() -> String {
@@ -85,7 +85,7 @@ fn rules(input: &MeshInput, proxy: u32) -> String {
     }
     let containers = if is_closed { protected_containers(config) } else { None };
     let containers = containers.map(|all| format!("ip daddr {all} {TCP_SYN} reject with tcp reset")).unwrap_or_default();
-    // The filters come before all translation of addresses, which Podman uses for the ports of containers.
+    // The filters run before NAT, which Podman uses to publish container ports.
     format!(
         "{}table inet icefield_mesh {{
             chain divert {{
@@ -118,14 +118,14 @@ fn rules(input: &MeshInput, proxy: u32) -> String {
     )
 }
 
-/// Returns the chains that keep one user from passing for another.
+/// Returns the chains that keep one user from impersonating another.
 fn owner_chains(input: &MeshInput) -> String {
     let mut chains = String::new();
     let users = input.config.local.values().flat_map(|local| &local.users);
     let callers: Vec<_> = users.filter_map(|user| Some((user, MeshConfig::address_of_user(*user)?))).collect();
     let pairs = set(callers.iter().map(|(user, address)| format!("{user} . {address}")));
     if let Some((pairs, addresses)) = pairs.zip(set(callers.iter().map(|(_, address)| address))) {
-        // The kernel remembers the translation of a connection that was reset, and applies it to whoever uses the same port next.
+        // Conntrack keeps the NAT entry of a reset connection, and applies it to the next user of the same port.
         chains += &format!(
             "chain callers {{
                 type filter hook output priority 0
@@ -137,7 +137,7 @@ fn owner_chains(input: &MeshInput) -> String {
     }
     let pairs = set(input.listeners.iter().map(|(port, user)| format!("{port} . {user}")));
     if let Some((pairs, ports)) = pairs.zip(set(input.listeners.keys())) {
-        // Anybody can listen at the port of a program that has just ended, but then cannot answer there.
+        // Any user can bind the port of a process that has just exited, but this keeps them from accepting connections on it.
         chains += &format!(
             "chain listeners {{
                 type filter hook output priority -150
@@ -151,7 +151,7 @@ fn owner_chains(input: &MeshInput) -> String {
     chains
 }
 
-/// Returns the set of the containers that the mesh leads to.
+/// Returns the nftables set of the containers behind the mesh.
 fn protected_containers(config: &MeshConfig) -> Option<String> {
     set(config.local.values().filter(|local| !local.ports.is_empty()).flat_map(|local| &local.containers))
 }

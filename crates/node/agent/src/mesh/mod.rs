@@ -1,8 +1,8 @@
 //! The node's part of the mesh. The proxy is a replica like others; this module gives it what it needs.
 //!
-//! - `addresses` chooses the addresses that discovery names instead of those of replicas.
-//! - `cert_manager` is the task that gets certificates, writes the proxy's configuration, and reads its report.
-//! - `firewall` leads connections to the proxy, and closes all other ways.
+//! - `addresses` allocates the virtual addresses that service discovery returns instead of the replicas' own.
+//! - `cert_manager` renews certificates, writes the proxy's configuration, and reads its report.
+//! - `firewall` redirects connections to the proxy, and blocks those that would bypass it.
 
 mod addresses;
 mod cert_manager;

@@ -49,7 +49,7 @@ fn own_network(replica: &ReplicaMeasurement) -> Option<NetworkCounters> {
     (namespace(process)? != namespace("self")?).then(|| network_of(process))?
 }
 
-/// Returns the traffic of the network that a process is in.
+/// Returns the traffic counters of a process's network namespace.
 fn network_of(process: &str) -> Option<NetworkCounters> {
     let InterfaceDeviceStatus(devices) = InterfaceDeviceStatus::from_file(format!("/proc/{process}/net/dev")).ok()?;
     let add = |sum: &mut [u64; 2], more: [u64; 2]| *sum = [0, 1].map(|way| sum[way].saturating_add(more[way]));

@@ -1,4 +1,4 @@
-//! The facts about replicas that are in none of their files.
+//! Metrics state that only the agent's loop knows.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -14,7 +14,7 @@ use icefield_spec::{Bytes, Millis, Name, Revision};
 use crate::core::NodeState;
 use crate::volumes::VolumeDirectories;
 
-/// The facts about the planned replicas, and the node's own counts.
+/// In-memory metrics of the desired replicas and of the node.
 #[derive(Debug, Default)]
 pub(crate) struct MetricsState {
     /// The cluster's name; `None` before the first plan.
@@ -22,15 +22,15 @@ pub(crate) struct MetricsState {
     pub(super) replicas: BTreeMap<ReplicaId, ReplicaInfo>,
     /// The closures and packages that were fetched, and the attempts that failed.
     pub(super) fetches: [u64; 2],
-    /// The time that the last start of each replica took, until a sample has it.
+    /// The startup duration of each replica, until it is included in a sample.
     pub(super) starts: BTreeMap<ReplicaId, Millis>,
-    /// The replicas that have not been healthy with their revision yet, each with the time of its order.
+    /// The replicas that have not become ready with their revision yet, each with the time at which it was assigned.
     starting: BTreeMap<ReplicaId, (Revision, Instant)>,
-    /// The spans in which replicas are to start.
+    /// The trace context for each replica's start.
     spans: BTreeMap<ReplicaId, TraceParent>,
 }
 
-/// The facts about one replica.
+/// The labels and counters of one replica.
 #[derive(Debug, Clone)]
 pub(super) struct ReplicaInfo {
     revision: Revision,
@@ -42,7 +42,7 @@ pub(super) struct ReplicaInfo {
 }
 
 impl MetricsState {
-    /// Follows a new plan. What `state` has running with its planned revision is not starting.
+    /// Applies a new node config. Replicas that already run their desired revision in `state` do not count as starting.
     pub(crate) fn sync(&mut self, plan: &NodeConfig, dirs: &DataDir, state: &NodeState) {
         self.cluster = Some(plan.cluster.clone());
         let mut before = std::mem::take(&mut self.replicas);
@@ -82,7 +82,7 @@ impl MetricsState {
         self.starts.extend(started.map(|(id, (_, since))| (id, since.elapsed().into())));
     }
 
-    /// Notes the end of a replica's process.
+    /// Records the exit of a replica's process.
     pub(crate) fn record_exit(&mut self, id: &ReplicaId, outcome: &Outcome) {
         const KILLED: i32 = 128 + 9;
         let out_of_memory = matches!(outcome, Outcome::OutOfMemory { .. });
@@ -98,7 +98,7 @@ impl MetricsState {
         }
     }
 
-    /// Notes that the kernel has killed `count` processes of a replica that goes on.
+    /// Records `count` OOM kills in a replica that is still running.
     pub(crate) fn record_oom_kills(&mut self, id: &ReplicaId, count: u64) {
         if let Some(replica) = self.replicas.get_mut(id) {
             replica.oom_kills += count;
@@ -110,7 +110,7 @@ impl MetricsState {
         self.fetches[usize::from(has_failed)] += 1;
     }
 
-    /// Replaces the spans in which replicas are to start.
+    /// Replaces the trace contexts for replica starts.
     pub(crate) fn set_spans(&mut self, spans: BTreeMap<ReplicaId, TraceParent>) {
         self.spans = spans;
     }

@@ -1,4 +1,4 @@
-//! The port at which anybody can scrape this node, by plain HTTP. Only an operator's option opens it.
+//! The opt-in, unauthenticated Prometheus endpoint of this node, over plain HTTP.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -16,7 +16,7 @@ use tokio::sync::Mutex;
 
 use super::Meter;
 
-/// The limits for connections. No client proves who it is, so each connection is closed after a while.
+/// The connection limits. Clients are unauthenticated, so every connection is closed after a while.
 const LIMITS: Limits = Limits {
     connections: 64,
     authentication_timeout: Duration::from_secs(10),
@@ -27,7 +27,7 @@ const LIMITS: Limits = Limits {
     write_timeout: Duration::from_secs(10),
     http2: None,
 };
-/// The time for which all get the same answer, so that strangers cannot keep the agent measuring.
+/// The time for which a response is cached, so that unauthenticated clients cannot keep the agent busy.
 const CACHE_TTL: Duration = Duration::from_millis(500);
 
 /// Serves `/metrics` until it is cancelled.

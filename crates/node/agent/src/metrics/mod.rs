@@ -46,13 +46,13 @@ impl Meter {
         Self { node, dirs, facts: Mutex::default(), dns_queries, volumes: Arc::default(), runs: KnownRuns::default() }
     }
 
-    /// Locks the facts. The loop needs the lock, too, so nothing slow may be done with it.
+    /// Locks the metrics state. The main loop takes this lock too, so hold it only briefly.
     pub(crate) fn facts(&self) -> MutexGuard<'_, MetricsState> {
         self.facts.lock()
     }
 }
 
-/// Returns the routes by which servers get the counters, and the own metrics of replicas.
+/// Returns the routes from which servers fetch the node's counters and the replicas' application metrics.
 pub(crate) fn router(meter: Arc<Meter>) -> Router {
     let counters = async |State(meter): State<Arc<Meter>>| {
         tokio::task::spawn_blocking(move || meter.counters())

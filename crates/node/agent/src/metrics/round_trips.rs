@@ -1,4 +1,4 @@
-//! Measures the network between this node and another one.
+//! Measures the round-trip time to another node.
 
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::time::{Duration, Instant};
@@ -19,11 +19,11 @@ pub(super) fn measure(peer: &str) -> Option<RoundTrips> {
         let start = Instant::now();
         let connection = TcpStream::connect_timeout(&address, CONNECT_TIMEOUT).ok()?;
         let took = start.elapsed().as_secs_f32();
-        // A reset leaves no socket waiting on either side.
+        // A reset leaves no socket in TIME_WAIT.
         rustix::net::sockopt::set_socket_linger(&connection, Some(Duration::ZERO)).ok()?;
         Some(took)
     };
-    // The first one also looks up the neighbour's address.
+    // The first round trip includes ARP or neighbour discovery.
     let mut times = (0..=PROBE_COUNT).map(trip).collect::<Option<Vec<f32>>>()?.split_off(1);
     let jitter = times.windows(2).map(|pair| (pair[1] - pair[0]).abs()).sum::<f32>() / (PROBE_COUNT - 1) as f32;
     times.sort_by(f32::total_cmp);

@@ -1,4 +1,4 @@
-//! Measures the node whenever the leader wants it, and sends the samples.
+//! Samples the node's metrics at the interval that the leader sets, and sends them.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,12 +20,12 @@ use super::{Meter, round_trips};
 use crate::servers::Servers;
 use crate::usage::ReplicaMeasurement;
 
-/// The time until the first sample, and until the next one if no server has answered.
+/// The delay before the first sample, and before a retry if no server has responded.
 const INITIAL_DELAY: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_secs(10);
 /// The longest time that a sample waits for scrapes. Slower ones go into the next sample, so no replica holds up the others.
 const SCRAPE_WAIT: Duration = Duration::from_millis(400);
-/// The pause before a replica is scraped again whose metrics have nothing that the history keeps, or were too much.
+/// The backoff for a replica whose metrics are too large, or contain no series that the history stores.
 const SCRAPE_BACKOFF: Duration = Duration::from_secs(60);
 
 /// The last measurement of one run of a replica.
@@ -45,13 +45,13 @@ struct Baseline {
 /// The state that one scrape of a replica leaves for the next.
 #[derive(Debug)]
 struct Scraper {
-    /// Its own metrics, and the moment when they were read.
+    /// The replica's application metrics, and the time of the scrape.
     totals: Option<(Totals, Instant)>,
     /// The time until which it is not scraped.
     skip_until: Instant,
 }
 
-/// The end of a scrape.
+/// The result of a scrape.
 struct Scraped {
     id: ReplicaId,
     run: u64,
@@ -73,7 +73,7 @@ pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
         tokio::time::sleep(pause).await;
         let own = Arc::clone(&meter);
         let peer = spec.peer.take();
-        // What a scrape has measured since the last sample serves this one too, unless the two are too close for a rate.
+        // Reuse a measurement that a scrape has taken since the last sample, unless the two are too close to compute a rate.
         let max_age = pause.min(RETRY_DELAY).saturating_sub(Duration::from_secs(2));
         let measuring = tokio::task::spawn_blocking(move || {
             let disk = statvfs(own.dirs.root()).ok().and_then(|disk| {
@@ -95,7 +95,7 @@ pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
             .zip(running.values())
             .map(|((id, baseline), now)| (id.clone(), baseline.cores(now), now.memory))
             .collect();
-        // The counts of a sample that has not arrived go into the next one.
+        // The counts of an undelivered sample carry over to the next one.
         sample.services.retain(|service, _| spec.scrape.contains_key(service));
         sample.services.values_mut().for_each(|own| (own.values, own.problem) = Default::default());
         for (id, own) in scrape_all(&mut scrapes, &mut baselines, &running, &spec).await {
@@ -172,7 +172,7 @@ async fn scrape_all(
     samples
 }
 
-/// Gives each running replica a baseline of its run, and no other. `began` is the time of the agent's start.
+/// Keeps exactly one baseline per running replica, for its current run. `began` is the agent's start time.
 fn sync_baselines(baselines: &mut BTreeMap<ReplicaId, Baseline>, running: &BTreeMap<ReplicaId, ReplicaMeasurement>, began: u64) {
     baselines.retain(|id, baseline| running.get(id).is_some_and(|now| now.spec.run == baseline.run));
     for (id, now) in running {
@@ -216,7 +216,7 @@ impl Baseline {
 }
 
 impl Scraper {
-    /// Returns the replica's own metrics since the last time.
+    /// Returns the change in the replica's application metrics since the last scrape.
     async fn scrape(&mut self, replica: &LaunchSpec, endpoint: &MetricsEndpoint) -> Result<ServiceSample, ScrapeError> {
         let start = Instant::now();
         let mut totals = Totals::default();

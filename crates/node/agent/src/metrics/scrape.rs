@@ -1,4 +1,4 @@
-//! Reads the own metrics of a replica. The replica may send anything, at any pace.
+//! Scrapes the application metrics of a replica. The response is untrusted: it can be arbitrarily large or slow.
 
 use std::time::Duration;
 
@@ -16,9 +16,9 @@ use tokio::task::JoinSet;
 
 use crate::probe::Target;
 
-/// The time for a whole scrape.
+/// The timeout for a whole scrape.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The most bytes that are read at once, and so parsed without a pause for the agent's other work.
+/// The maximum number of bytes to read and parse before yielding to other tasks.
 const CHUNK_SIZE: usize = 16 << 10;
 
 /// The reason why a replica's metrics were not read.
@@ -49,7 +49,7 @@ pub(super) async fn scrape(
     let scraping = async {
         let target = Target::new(replica, &endpoint.port).await.map_err(failed)?;
         let (reader, writer) = target.connect().await.map_err(failed)?.into_split();
-        // The library reads provisional answers for as long as they come.
+        // hyper reads any number of 1xx responses.
         let limited = tokio::io::join(reader.take(2 * TextReader::MAX_REPLICA_BYTES as u64), writer);
         let (mut sender, connection) =
             Builder::new().max_buf_size(CHUNK_SIZE).handshake(TokioIo::new(limited)).await.map_err(failed)?;

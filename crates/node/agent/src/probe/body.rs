@@ -10,7 +10,7 @@ pub(super) async fn read(mut body: Incoming) -> Result<(Vec<u8>, Option<HeaderMa
     let mut bytes = Vec::new();
     while let Some(frame) = body.frame().await {
         let frame = match frame {
-            // Many servers end a response by closing the connection without the farewell of TLS. What has come counts.
+            // Many servers close the connection without a TLS `close_notify`. Use what was received.
             Err(_) if !bytes.is_empty() => break,
             frame => frame?,
         };

@@ -14,7 +14,7 @@ use super::CheckFailure;
 /// The number of bytes of the command's standard error that are kept for the message.
 const MAX_STDERR: usize = 512;
 
-/// The time that the shim may take to kill what a slow command has started.
+/// The time that the shim gets to kill the processes of a command that timed out.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs `command` in the replica's environment, through `shim`. Status 0 means healthy. After `timeout`, the shim kills the command

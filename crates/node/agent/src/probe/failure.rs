@@ -43,7 +43,7 @@ pub(crate) enum CheckFailure {
     Spawn { program: String, source: io::Error },
     #[error("{program} timed out after {} ms", limit.as_millis())]
     TimedOut { program: String, limit: Duration },
-    /// The command ended with an error. `output` is the last line of its standard error.
+    /// The command failed. `output` is the last line of its stderr.
     #[error("{program} failed with {status}{}{output}", if output.is_empty() { "" } else { ": " })]
     Failed { program: String, status: ExitStatus, output: String },
 }

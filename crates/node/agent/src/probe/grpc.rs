@@ -22,7 +22,7 @@ pub(super) struct GrpcRequest<'a> {
     pub(super) tls: Option<CheckTls>,
 }
 
-/// Asks a server whether it is serving.
+/// Probes a server's serving status.
 pub(super) async fn probe(target: &Target, asked: &GrpcRequest<'_>, authorities: &Path) -> Result<(), CheckFailure> {
     let address = target.to_string();
     let host = asked.host.unwrap_or(&address);
@@ -132,7 +132,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns the result of a check of a server that answers with `status` and `answer`, and checks the request.
+    /// Probes a server that responds with `status` and `answer`, and checks the request.
     async fn checked(service: &'static str, status: &'static str, answer: &'static [u8]) -> Result<(), String> {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let target = Target::from(listener.local_addr().unwrap());

@@ -73,8 +73,8 @@ async fn request(target: &Target, asked: &HttpRequest<'_>, authorities: &Path) -
     Ok(answer)
 }
 
-/// The most bytes of a response that are read. Without this limit, a program could hold up the whole agent: the library reads
-/// provisional answers, such as `100 Continue`, for as long as they come, and does nothing else meanwhile.
+/// The maximum number of response bytes to read. Without it, a replica could stall the whole agent: hyper reads any number of 1xx
+/// responses, such as `100 Continue`, without yielding.
 pub(super) const MAX_RESPONSE_BYTES: u64 = 256 << 10;
 
 /// Sends the request and reads the response. Returns the connection, too.
@@ -115,7 +115,7 @@ async fn answer(
 }
 
 impl HttpRequest<'_> {
-    /// Returns the request in words: `GET /health`.
+    /// Describes the request for messages, such as `GET /health`.
     fn describe(&self) -> String {
         format!("{} {}", self.check.method.as_str(), self.path)
     }

@@ -25,7 +25,7 @@ use crate::core::CheckResult;
 #[derive(Debug)]
 pub(crate) struct CheckedReplica {
     pub(crate) spec: Arc<LaunchSpec>,
-    /// Its secret variables, which are not in its order.
+    /// Its secret variables, which are not in its launch spec.
     pub(crate) secrets: Vec<(String, String)>,
     /// The command through which a check runs as a part of the replica. The time limit in milliseconds and the check's own command
     /// follow.
@@ -37,7 +37,7 @@ pub(crate) struct CheckedReplica {
 }
 
 impl CheckedReplica {
-    /// Creates one without the parts that only a command needs.
+    /// Creates a probe target without the fields that only exec checks need.
     pub(crate) const fn new(spec: Arc<LaunchSpec>, authorities: Arc<Path>) -> Self {
         Self { spec, secrets: Vec::new(), shim: Vec::new(), enter: None, authorities }
     }

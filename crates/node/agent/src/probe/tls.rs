@@ -17,11 +17,11 @@ use tokio_rustls::client::TlsStream;
 
 use super::CheckFailure;
 
-/// The configuration for verified connections, with the time of the file that it was made from.
+/// The cached config for verified connections, with the mtime of its CA bundle.
 static VERIFIED: Mutex<Option<(SystemTime, Arc<ClientConfig>)>> = Mutex::new(None);
 
-/// Begins TLS on a connection to `host`, which may have a port. `authorities` is a PEM file with the CAs that
-/// this node trusts, and `protocol` the only one that is offered (ALPN).
+/// Performs a TLS handshake with `host`, which may include a port. `authorities` is the node's CA bundle in PEM format, and `protocol` the
+/// only ALPN protocol offered.
 pub(super) async fn secure(
     stream: TcpStream,
     tls: CheckTls,
@@ -40,7 +40,7 @@ pub(super) async fn secure(
     connected.map_err(|error| CheckFailure::Tls(error.to_string()))
 }
 
-/// Returns the configuration that trusts the CAs in a file. It is made again when the file has changed.
+/// Returns a config that trusts the given CA bundle. It is rebuilt when the file changes.
 pub(crate) fn verified(authorities: &Path) -> Result<Arc<ClientConfig>, CheckFailure> {
     let failed =
         |error: String| CheckFailure::Tls(format!("cannot load CA certificates from {}: {error}", authorities.display()));

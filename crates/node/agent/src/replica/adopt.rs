@@ -25,16 +25,16 @@ pub(crate) struct Adopted {
     pub(crate) running: Option<(Process, RunWatch)>,
 }
 
-/// The time that a supervisor which an earlier agent has just started may take to record its program's process.
+/// The time to wait for a just-started supervisor of the previous agent to record its child's PID.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The time that a killed supervisor may take to end.
+/// The time to wait for a killed supervisor to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Adopts the replica whose directory is `dirs`.
 ///
-/// The supervisor's lock tells if it runs, because the kernel knows who holds that. Missing or damaged records never make a replica
-/// run twice: its supervisor is killed first, and the program with it.
+/// The supervisor's file lock shows whether it is running, because the kernel reports the holder. Missing or corrupt records never make a
+/// replica run twice: its supervisor is killed first, along with its process.
 pub(crate) async fn adopt(id: &ReplicaId, dirs: &ReplicaDir) -> Adopted {
     let spec = read::<LaunchSpec>(id, &dirs.run());
     if let Some(spec) = &spec
@@ -71,8 +71,7 @@ fn running(id: &ReplicaId, dirs: &ReplicaDir, spec: &LaunchSpec, record: Process
             return None;
         }
     };
-    // The first check could have seen another process with a reused id. Now that the process is watched, this cannot happen
-    // unnoticed.
+    // The PID could have been reused since the first check. Check again now that the pidfd is open.
     if supervisor(id, dirs) != Some(shim) {
         return None;
     }
@@ -109,7 +108,7 @@ async fn ended(id: &ReplicaId, dirs: &ReplicaDir, spec: Option<LaunchSpec>) -> A
             let how = format!("{outcome}, while the agent was down");
             ended_as(spec, how, exit)
         }
-        // Nobody knows any more if it ever had a process. A job must not run again because of that.
+        // It is unknown whether the process ever started, and a job must not run twice.
         (Some(spec), _) if spec.once => {
             let how = "exit status unknown: it exited while the agent was down".to_owned();
             ended_as(spec, how, Exit { code: None, took: Millis::default() })

@@ -17,10 +17,10 @@ use icefield_runtime::data::{DataDir, ReplicaDir, replica_of};
 use icefield_runtime::time::Moment;
 use icefield_spec::{Bytes, Millis, Timestamp};
 
-/// The limits for the output of replicas that no longer run on the node.
+/// The retention limits for the logs of removed replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogRetention {
-    /// The time for which a log is kept after the end of its replica.
+    /// The retention period after a replica's removal.
     pub keep_for: Millis,
     /// The maximum size of all these logs. The oldest files are deleted first.
     pub bytes: Bytes,
@@ -32,7 +32,7 @@ impl Default for LogRetention {
     }
 }
 
-/// Keeps the output of replicas that no longer run on this node.
+/// Archives the logs of replicas that no longer run on this node.
 pub(crate) struct ArchivedLogs {
     directory: PathBuf,
     limits: LogRetention,
@@ -42,7 +42,7 @@ pub(crate) struct ArchivedLogs {
     next: Option<Moment>,
 }
 
-/// The log of one replica, up to its end on this node.
+/// The archived log of one replica.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct ArchivedLog {
     ended: Timestamp,
@@ -61,12 +61,12 @@ impl ArchivedLogs {
         Self { directory: dirs.archived_logs(), limits, replicas: Vec::new(), next: Some(Duration::ZERO) }
     }
 
-    /// Returns the replicas with such a log. Those that ended last come first.
+    /// Returns the replicas with an archived log, most recently removed first.
     pub(crate) fn replicas(&self) -> &[ReplicaId] {
         &self.replicas
     }
 
-    /// Keeps the log of a replica whose directory is about to be deleted.
+    /// Archives the log of a replica whose directory is about to be deleted.
     pub(crate) fn keep(&mut self, id: &ReplicaId, dirs: &ReplicaDir, (now, at): (Timestamp, Moment)) {
         let log = dirs.log();
         if fs::metadata(&log).map_or(0, |data| data.len()) == 0 {
@@ -122,7 +122,7 @@ impl ArchivedLogs {
     }
 }
 
-/// Returns the logs that were kept of a replica, oldest first, if it ended after `since`.
+/// Returns a replica's logs that were archived after `since`, oldest first.
 pub(crate) fn of_replica(dirs: &DataDir, id: &ReplicaId, since: Timestamp) -> Vec<PathBuf> {
     let logs = all(&dirs.archived_logs()).into_iter().filter(|log| log.replica == *id && log.ended >= since);
     logs.map(|log| log.directory.join("log")).collect()
@@ -199,7 +199,7 @@ mod tests {
             Self { logs: ArchivedLogs::open(&dirs, limits), dirs, _directory: directory }
         }
 
-        /// Ends a replica that has written `sizes` bytes, each in a file of its own, the newest first.
+        /// Removes a replica whose log files have these `sizes`, newest first.
         fn end(&mut self, replica: &str, sizes: &[usize], millis: u64) {
             let id: ReplicaId = replica.parse().unwrap();
             let dirs = self.dirs.replica(&id);

@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::AgentError;
 
-/// The time that killed processes may take to end.
+/// The time to wait for killed processes to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Kills every replica of the agent whose directory is `data`, at once and without SIGTERM. Returns their number when they are gone.
@@ -84,7 +84,7 @@ impl KilledReplica {
         lock_holder(&self.dirs.lock()).ok().flatten()
     }
 
-    /// Kills it as [`Self::kill`] does, because it has taken a port of `owner`, and records that as its end.
+    /// Like [`Self::kill`], but records as the exit reason that the replica hijacked a port of `owner`.
     pub(super) fn kill_for_port(&self, port: u16, owner: String) {
         let Some(spec) = &self.spec else {
             self.kill();
@@ -94,7 +94,7 @@ impl KilledReplica {
         if let Err(error) = record::write(&self.dirs.exit(), &end, Durability::ThisBoot) {
             tracing::warn!(replica = %self.id, %error, "cannot record the exit reason");
         }
-        // The supervisor must not live to record another end.
+        // Kill the supervisor first, so that it cannot overwrite the exit reason.
         self.kill_supervisor();
         self.kill();
     }
@@ -118,8 +118,8 @@ impl KilledReplica {
         self.kill_supervisor() || any
     }
 
-    /// Returns the replica's lock once all of its processes are gone. The lock and the deleted order keep a supervisor that has
-    /// just been started from starting the program.
+    /// Returns the replica's lock once all of its processes are gone. Holding the lock and deleting the launch spec keeps a just-started
+    /// supervisor from starting the process.
     fn lock_if_gone(&self) -> Option<RunLock> {
         let lock = RunLock::take(&self.dirs.lock()).ok()??;
         let groups = self.spec.as_ref().map_or(&[] as &[_], |spec| &spec.groups);

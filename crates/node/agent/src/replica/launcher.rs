@@ -31,7 +31,7 @@ use crate::files::{self, FileDrafts, FileData, FileError, RenderedFile};
 use crate::secrets::{SecretStore, SecretTexts, secret_variables, write_environment};
 use crate::volumes::{VolumeDirectories};
 
-/// The request to end that the monitor of a container or a virtual machine gets.
+/// The stop signal for the monitor of a container or virtual machine.
 const MONITOR_STOP: Stop = Stop { signal: StopSignal::Term, to: StopTarget::Main };
 
 /// The properties that distinguish one run of a replica from its others.
@@ -43,9 +43,9 @@ pub(crate) struct RunParameters {
     pub(crate) restarts: u32,
     /// The number of failures in a row before this run.
     pub(crate) failures: u32,
-    /// The time until which it may run, if it is a singleton.
+    /// The fencing deadline, if the replica is a singleton.
     pub(crate) deadline: Uptime,
-    /// The span of its start, if that is a part of a trace.
+    /// The trace context of the start, if any.
     pub(crate) span: Option<TraceParent>,
 }
 
@@ -124,7 +124,7 @@ impl Launcher {
             replica: id.clone(),
             restarts: parameters.restarts,
             failures: parameters.failures,
-            // The monitor of a sandbox passes the request on in the way that the unit asks for.
+            // The sandbox monitor translates this into the unit's own stop signal.
             stop: if sandbox.is_some() { MONITOR_STOP } else { unit.stop.unwrap_or_default() },
             stop_grace: unit.stop_grace,
             drain: drain(unit),
@@ -133,7 +133,7 @@ impl Launcher {
             program,
             directories,
             once: unit.once,
-            // Units define their limits themselves.
+            // systemd manages the cgroups of its units.
             groups: if units.is_some() { Vec::new() } else { self.create_cgroups(id, unit, sandbox.as_ref()) },
             sandbox,
             units,
@@ -169,7 +169,7 @@ impl Launcher {
         Ok((access, owned.collect()))
     }
 
-    /// Returns the surroundings of a program on the node, and gives it the variables of its user. A sandbox provides both itself.
+    /// Returns the execution context of a host process, and adds its user's login variables. A sandbox provides both itself.
     fn exec_context(&self, launch: &Launch<'_>, program: &mut ProgramSpec) -> Result<ExecContext, StartError> {
         if launch.unit.run.is_sandboxed() {
             return Ok(ExecContext::default());
@@ -183,7 +183,7 @@ impl Launcher {
             ExecContext::new(launch.unit, launch.variables, launch.volumes, self.accounts.is_privileged())
                 .map_err(StartError::permanent)?;
         if self.drivers.host.separates_users && launch.account.is_some_and(|account| !account.is_root()) {
-            // Permissions cannot protect these: Podman opens the way to each container's root to all users, and packages are shared.
+            // Permissions cannot protect these: Podman makes the path to each container's root world-traversable, and packages are shared.
             for directory in [self.dirs.containers(), self.dirs.machines(), self.dirs.packages().directory().to_owned()]
             {
                 access::open_to_services(&directory).map_err(StartError::retryable)?;
@@ -210,7 +210,7 @@ impl Launcher {
         })
     }
 
-    /// Writes the order of a run, its files and the values of its secret variables.
+    /// Writes a run's launch spec, its files and the values of its secret variables.
     fn write(
         &self,
         spec: &LaunchSpec,
@@ -237,8 +237,7 @@ impl Launcher {
         directory.map_err(|error| StartError::retryable(format!("cannot store the secret variables: {error}")))?;
         match spec.units.as_ref().and_then(|units| units.secrets.as_ref()) {
             Some(file) => {
-                // Under systemd, a process of root starts first and then becomes the service's user, so the variables are held back
-                // from it.
+                // Under systemd, the process starts as root and then drops privileges, so the variables are deferred until then.
                 let prefix = if spec.account.is_some() { DEFERRED_ENV_PREFIX } else { "" };
                 write_environment(file, prefix, values).map_err(StartError::retryable)
             }
@@ -246,8 +245,8 @@ impl Launcher {
         }
     }
 
-    /// Collects what the files of a replica must contain now. `started_as` is the name that it had when its process was started.
-    /// Its files go on to use that, because nothing else about the process has changed.
+    /// Collects the current inputs for a replica's files. `started_as` is the replica's name when its process started. The files keep using
+    /// it, because a rename does not affect the process.
     pub(crate) fn draft_files(
         &self,
         plan: &NodeConfig,
@@ -328,7 +327,7 @@ fn planned<'a>(plan: &'a NodeConfig, id: &ReplicaId) -> Result<(&'a PlannedRepli
     Ok((replica, &unit.unit))
 }
 
-/// Writes the order of a run, and deletes the records of the previous run.
+/// Writes a run's launch spec, and deletes the records of the previous run.
 fn write_spec(dirs: &ReplicaDir, spec: &LaunchSpec) -> Result<(), StartError> {
     let work = dirs.work();
     // Records contain environments, and those may contain secrets.

@@ -19,7 +19,7 @@ pub(super) struct ReplicaPaths {
     pub(super) files: PathBuf,
     package: Option<PathBuf>,
     is_sandboxed: bool,
-    /// The numbers of its ports in its own network, if it has one.
+    /// The port numbers inside its network namespace, if it has one.
     inner_ports: Option<BTreeMap<Name, u16>>,
 }
 
@@ -50,7 +50,7 @@ impl ReplicaPaths {
         }
     }
 
-    /// Returns the facts for the replica's variables and templates, as its program sees them.
+    /// Returns the context for the replica's variables and templates, as seen from inside the replica.
     pub(super) fn context<'a>(
         &'a self,
         plan: &'a NodeConfig,
@@ -66,7 +66,7 @@ impl ReplicaPaths {
             uses,
             index: id.index,
             node: &plan.node,
-            // A network of its own does not have the node's address.
+            // The node's address does not exist in a separate network namespace.
             address: if self.inner_ports.is_some() { "0.0.0.0" } else { &incarnation.address },
             revision: &incarnation.revision,
             ports: self.inner_ports.as_ref().unwrap_or(&incarnation.ports),

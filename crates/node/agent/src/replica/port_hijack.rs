@@ -1,7 +1,7 @@
-//! Ports that a replica has taken though they belong to somebody else.
+//! Reclaims ports that a replica has hijacked from another replica or from the agent.
 //!
-//! While a program or the agent restarts, its ports are free for a moment. Any other program can listen there then, by mistake or
-//! to be mistaken for it. The owner gets its port back: the replica that took it is killed, and told why.
+//! While a replica or the agent restarts, its ports are briefly free. Another process can bind them, by accident or to impersonate the
+//! owner. The offending replica is then killed, and its status gives the reason.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -18,7 +18,7 @@ use tokio::time::sleep;
 use super::kill::KilledReplica;
 use super::ports::{PortUser, try_bind};
 
-/// The time that a killed replica may take to give an address back, and the interval at which that is checked.
+/// The timeout for a killed replica to release an address, and the polling interval.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
@@ -57,7 +57,7 @@ struct PortHolder {
 }
 
 impl PortHolder {
-    /// Finds the process that receives on `port` with sockets of type `kind`.
+    /// Finds the process that has bound `port` with a socket of type `kind`.
     fn find(dirs: &DataDir, port: u16, kind: SocketType) -> Option<Self> {
         let process = PortUser::find(port, kind)?;
         let lineage = lineage(process.pid);

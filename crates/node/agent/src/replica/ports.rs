@@ -25,15 +25,15 @@ pub(super) fn first_port_in_use(
     })
 }
 
-/// Returns the ports from `first` on that some program of this machine receives on, in order.
+/// Returns the bound ports of this machine from `first` upwards.
 pub(crate) fn used_ports_from(first: u16) -> BTreeSet<u16> {
     used_addresses().map(|address| address.port()).filter(|port| *port >= first).collect()
 }
 
-/// Returns the TCP and UDP addresses that some program of this machine receives on.
+/// Returns the TCP and UDP addresses that are bound on this machine.
 pub(crate) fn used_addresses() -> impl Iterator<Item = SocketAddr> {
     let udp = [procfs::net::udp(), procfs::net::udp6()].into_iter().flatten().flatten();
-    // One that is connected only receives answers.
+    // A connected socket is a client, and only receives replies.
     let receiving = udp.filter(|socket| socket.remote_address.port() == 0).map(|socket| socket.local_address);
     listening_addresses().chain(receiving)
 }
@@ -44,7 +44,7 @@ pub(crate) fn listening_addresses() -> impl Iterator<Item = SocketAddr> {
     tcp.filter(|socket| socket.state == TcpState::Listen).map(|socket| socket.local_address)
 }
 
-/// A process that receives on a port of this machine.
+/// A process that has bound a port.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct PortUser {
     pub(super) pid: u32,
@@ -53,7 +53,7 @@ pub(super) struct PortUser {
 }
 
 impl PortUser {
-    /// Finds the process that receives on `port` with sockets of type `kind`. Returns `None` if this user may not see it.
+    /// Finds the process that has bound `port` with a socket of type `kind`. Returns `None` if it is not visible to this user.
     pub(super) fn find(port: u16, kind: SocketType) -> Option<Self> {
         let inode = if kind == SocketType::DGRAM {
             let mut sockets = [procfs::net::udp(), procfs::net::udp6()].into_iter().flatten().flatten();

@@ -30,7 +30,7 @@ pub(crate) struct Run {
     pub(crate) oom_kills: OomKills,
 }
 
-/// The processes of a run that the kernel has killed for want of memory while others went on.
+/// OOM kills of individual processes in a run that kept running.
 #[derive(Debug, Default)]
 pub(crate) struct OomKills {
     /// The cgroups in which that can happen.
@@ -68,7 +68,7 @@ impl Run {
         self.marked = healthy;
     }
 
-    /// Asks the program to end, through its supervisor.
+    /// Stops the process gracefully, through its supervisor.
     pub(crate) fn terminate(&self) {
         if let Some(units) = &self.spec.units {
             units.manager.request_stop(&units.all());
@@ -76,7 +76,7 @@ impl Run {
         }
         let request = StopRequest { run: self.spec.run, kill_at: Uptime::now() + self.spec.stop_grace };
         if let Err(error) = record::write(&self.dirs.stop(), &request, Durability::ThisBoot) {
-            // On a full disk, for one, its supervisor cannot be told. The program must get its time to end all the same.
+            // The stop request cannot be written, for example on a full disk. The process must still get its grace period.
             tracing::warn!(replica = %self.spec.replica, %error, "cannot write the stop request; signalling only the main process group");
             if let Some(process) = &self.process {
                 signal_group(process, signal_number(self.spec.stop.signal));

@@ -17,10 +17,10 @@ use tokio::process::Command;
 use super::watch::RunWatch;
 use crate::systemd;
 
-/// The time that a supervisor may take to start its program.
+/// The timeout for a supervisor to start its process.
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The time that a program's processes may take to end after their supervisor has.
+/// The time to wait for the remaining processes after their supervisor has exited.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Starts a prepared run: either its supervisor, or its units, which replace those of the run `before`.
@@ -49,7 +49,7 @@ pub(crate) async fn await_ready(
     let started = tokio::time::Instant::now();
     let is_waiting = || spec.sandbox.is_some() && !RunProgress::is_ready(dirs);
     while is_waiting() {
-        // A slow start costs few looks, and a fast one is noticed quickly.
+        // A slow start costs few polls, and a fast one is detected quickly.
         let pause = (started.elapsed() / 32).clamp(Duration::from_millis(5), Duration::from_millis(200));
         if tokio::time::timeout(pause, watch.ended()).await.is_ok() && is_waiting() {
             return Err(StartError::retryable(wait_for_exit(dirs, spec, &process, &mut watch).await.0));
@@ -117,14 +117,14 @@ pub(crate) async fn wait_for_exit(
         tracing::error!(replica = %spec.replica, %error, "cannot watch the replica's supervisor");
     }
     let outcome = outcome(dirs, spec, process);
-    // A supervisor that was able to record the end has also killed what was left.
+    // A supervisor that recorded the exit has also killed any orphans.
     if matches!(outcome.0, Outcome::Unknown { .. } | Outcome::TookPort { .. }) {
         kill_orphans(spec, process).await;
     }
     outcome
 }
 
-/// Returns how a run ended, once its supervisor has.
+/// Returns a run's outcome after its supervisor has exited.
 pub(super) fn outcome(dirs: &ReplicaDir, spec: &LaunchSpec, process: &Process) -> (Outcome, Exit) {
     let started = record::read::<ProcessRecord>(&dirs.process()).ok().flatten().map(|record| record.started_at);
     match record::read::<ExitRecord>(&dirs.exit()) {
@@ -144,7 +144,7 @@ pub(super) fn outcome(dirs: &ReplicaDir, spec: &LaunchSpec, process: &Process) -
     (Outcome::Unknown { message: message.into() }, Exit { code: None, took: Millis::default() })
 }
 
-/// Kills the processes that are left because their supervisor was killed itself.
+/// Kills the processes that were orphaned when their supervisor was killed.
 pub(super) async fn kill_orphans(spec: &LaunchSpec, process: &Process) {
     let leftovers = OrphanProcesses::new(&spec.groups);
     let started = tokio::time::Instant::now();

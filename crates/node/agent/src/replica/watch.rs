@@ -6,7 +6,7 @@ use tokio::process::Child;
 
 use crate::systemd::UnitWatch;
 
-/// Notices the end of a run.
+/// A handle for waiting until a run exits.
 pub(crate) enum RunWatch {
     /// A supervisor that this agent started, and so must reap.
     Own(Child),

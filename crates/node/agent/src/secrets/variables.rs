@@ -66,7 +66,7 @@ pub(crate) fn write_environment(path: &Path, prefix: &str, variables: &SecretTex
     file.write_all(text.as_bytes())
 }
 
-/// A secret text. It can be serialised, but not printed.
+/// A secret string. It can be serialised, but not printed.
 #[derive(Serialize)]
 #[serde(transparent)]
 pub(crate) struct SecretText(Zeroizing<String>);

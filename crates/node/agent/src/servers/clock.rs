@@ -5,8 +5,8 @@ use icefield_clock::RateMonitor;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-/// The age at which a measurement is reported again although it says the same: in time, and in heartbeats. A full report costs
-/// the servers far more than a sign of life.
+/// The age at which an unchanged measurement is reported again, as a duration and in heartbeats. A full report costs the servers far more
+/// than a keepalive.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 const REFRESH_HEARTBEATS: u32 = 20;
 
@@ -42,7 +42,7 @@ impl ClockReporter {
             || has_bound && self.reported_at.elapsed() >= REFRESH_INTERVAL.max(every * REFRESH_HEARTBEATS)
     }
 
-    /// Returns the newest measurement, and the rate of a clock that runs away. Both count as reported.
+    /// Returns the newest measurement, and the drift rate if it is excessive. Marks both as reported.
     pub(super) fn take(&mut self) -> (Option<ClockReport>, Option<i32>) {
         self.reported = (self.measured.borrow().clone(), self.rate.runaway_ppm());
         self.reported_at = Instant::now();

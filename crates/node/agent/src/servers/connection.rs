@@ -11,26 +11,26 @@ use super::Security;
 
 /// The agent's access to the cluster's servers.
 ///
-/// A client moves on to the next server when it cannot reach one. But it keeps waiting for a server that accepts a request and
-/// stays silent (frozen, or cut off). An agent cannot wait while its lease runs out, so it then takes a new client, which begins
-/// with another server.
+/// A client fails over to the next server when it cannot connect, but keeps waiting for one that accepts a request and never responds
+/// (frozen or partitioned). An agent cannot wait while its lease expires, so it then switches to a new client that starts with another
+/// server.
 #[derive(Debug, Clone)]
 pub(crate) struct Servers {
     current: watch::Sender<Client>,
-    /// A number that follows from the node's name, and chooses its server.
+    /// Derived from the node's name; selects its preferred server.
     server_offset: usize,
-    /// The time between heartbeats; `None` while they do not get through.
+    /// The heartbeat interval; `None` while heartbeats fail.
     every: watch::Sender<Option<Duration>>,
     /// Changed when the next heartbeat needs the leader's response.
     leader_requests: watch::Sender<()>,
-    /// True while the agent hears of changed endpoints without heartbeats.
+    /// True while the agent gets endpoint changes from a watch rather than from heartbeats.
     follows_endpoints: Arc<AtomicBool>,
     /// The URL of the leader, while the server in use asks the agent to move there.
     leader: watch::Sender<Option<String>>,
 }
 
 impl Servers {
-    /// Begins with the servers at these URLs. The agent of `node` keeps to one of them, so that a large fleet spreads over all.
+    /// Creates a connection to the servers at these URLs. Each `node` sticks to one of them, so that a large fleet is spread evenly.
     pub(crate) fn new(urls: &[String], security: &Security, node: &Name) -> Self {
         let server_offset = BuildHasherDefault::<DefaultHasher>::default().hash_one(node) as usize >> 1;
         let client = Client::over(security.to_servers(), urls.iter().cloned()).staying().starting_with(server_offset);
@@ -44,29 +44,29 @@ impl Servers {
         }
     }
 
-    /// Waits until heartbeats get through, and returns the client. So after an outage only heartbeats open connections, at their pace.
+    /// Waits until heartbeats succeed, and returns the client. So after an outage only heartbeats reconnect, with their backoff.
     pub(crate) async fn connected(&self) -> Client {
         // The sender is part of `self`, so this cannot fail.
         let _ = self.every.subscribe().wait_for(Option::is_some).await;
         self.client()
     }
 
-    /// Notes the time between heartbeats, or with `None` that they do not get through.
+    /// Sets the heartbeat interval, or `None` while heartbeats fail.
     pub(crate) fn set_interval(&self, every: Option<Duration>) {
         self.every.send_if_modified(|before| std::mem::replace(before, every) != every);
     }
 
-    /// Returns the time between heartbeats; zero while they do not get through.
+    /// Returns the heartbeat interval; zero while heartbeats fail.
     pub(crate) fn every(&self) -> Duration {
         self.every.borrow().unwrap_or_default()
     }
 
-    /// Stretches a time that suits a small fleet as much as heartbeats are in this one.
+    /// Scales an interval for a small fleet by the same factor as this fleet's heartbeat interval.
     pub(crate) fn scale_interval(&self, time: Duration) -> Duration {
         time.mul_f64((self.every().as_secs_f64() * 2.0).clamp(1.0, 40.0))
     }
 
-    /// Has a heartbeat sent at once, and answered by the leader.
+    /// Triggers an immediate heartbeat that the leader must handle.
     pub(crate) fn request_leader_heartbeat(&self) {
         self.leader_requests.send_replace(());
     }
@@ -76,7 +76,7 @@ impl Servers {
         self.leader_requests.subscribe()
     }
 
-    /// Notes if the agent hears of changed endpoints without heartbeats.
+    /// Records whether the agent gets endpoint changes from a watch rather than from heartbeats.
     pub(crate) fn set_follows_endpoints(&self, follows: bool) {
         self.follows_endpoints.store(follows, Ordering::Relaxed);
     }
@@ -85,7 +85,7 @@ impl Servers {
         self.follows_endpoints.load(Ordering::Relaxed)
     }
 
-    /// Returns the client in use. It begins with a server that answers, as far as is known.
+    /// Returns the current client, which prefers the last server known to be reachable.
     pub(crate) fn client(&self) -> Client {
         self.current.borrow().clone()
     }
@@ -100,10 +100,10 @@ impl Servers {
         }
     }
 
-    /// Switches to a client that begins with the next server, because the current one is silent.
+    /// Fails over to the next server, because the current one is unresponsive.
     pub(crate) fn fail_over(&self) {
         self.current.send_modify(|client| {
-            // Requests that are still under way must not lead the new client back to the silent server.
+            // In-flight requests must not steer the new client back to the unresponsive server.
             *client = client.clone().starting_with(client.preferred() + 1);
         });
     }
@@ -115,10 +115,10 @@ impl Servers {
         }
     }
 
-    /// Moves to the leader whenever a server names it, for as long as the future is awaited.
+    /// Reconnects to the leader whenever a server redirects the agent there. Runs until cancelled.
     ///
-    /// It waits some seconds first, so that a new leader is not met by all agents at once. And it tries the leader, so that no heartbeat
-    /// is lost to one that this node cannot reach.
+    /// It waits a few seconds first, to spare a new leader a thundering herd. It also probes the leader, so that no heartbeat is lost to
+    /// one that this node cannot reach.
     pub(crate) async fn track_leader(self) {
         const MOVE_DELAY: (Duration, Duration) = (Duration::from_secs(8), Duration::from_secs(300));
         const WAIT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -148,15 +148,15 @@ impl Servers {
         self.current.send_if_modified(|client| client.preferred() != before);
     }
 
-    /// Returns when a silent server is skipped. A request that still waits for its response should then go to the next server.
+    /// Waits for the next failover. Pending requests should then be retried on the new server.
     pub(crate) async fn failed_over(&self) {
         // The sender is part of `self`, so this cannot fail.
         let _ = self.current.subscribe().changed().await;
     }
 }
 
-/// Returns the pause after a failed request. It begins at `first` and doubles with each of `failures` failures in a row, up to 16 times
-/// `first` or two seconds.
+/// Returns the exponential backoff after `failures` consecutive failures. It starts at `first`, and is capped at 16 times `first` or two
+/// seconds.
 pub(crate) fn retry_delay(first: Duration, failures: u32) -> Duration {
     const MAX_DELAY: Duration = Duration::from_secs(2);
     first.saturating_mul(1 << failures.min(4)).min(MAX_DELAY.max(first))

@@ -9,27 +9,27 @@ use super::{Servers, retry_delay};
 use crate::Timings;
 use crate::agent_loop::AgentEvent;
 
-/// Keeps asking the servers for the node's newest generation.
+/// Long-polls the servers for the node's newest generation.
 pub(crate) struct GenerationWatcher {
     pub(crate) servers: Servers,
     pub(crate) node: Name,
     pub(crate) timings: Timings,
     /// The number of the generation that the agent has.
     pub(crate) own: watch::Receiver<GenerationNumber>,
-    /// The number of the newest generation, as the responses to heartbeats tell.
+    /// The newest generation number according to heartbeat responses.
     pub(crate) newest: watch::Receiver<GenerationNumber>,
 }
 
 impl GenerationWatcher {
-    /// The time that a request may take while a newer generation is known to exist. Then it is repeated.
+    /// The request timeout once a newer generation is known to exist.
     const STALE_REQUEST_TIMEOUT: Duration = Duration::from_millis(300);
-    /// The number of such repetitions after which the next server is asked, because this one has fallen behind.
+    /// The number of such timeouts after which the agent fails over, because the server is lagging.
     const MAX_RETRIES: u32 = 5;
 
     pub(crate) async fn run(mut self, events: mpsc::UnboundedSender<AgentEvent>) {
         let mut failures = 0;
         let mut repeated = 0;
-        // The last generation that a server has sent. The next one comes without the units that this has.
+        // The last generation received. The server omits its units from the next one.
         let mut last: Option<Generation> = None;
         loop {
             let client = self.servers.connected().await;
@@ -41,7 +41,7 @@ impl GenerationWatcher {
                 answer = client.traced_plan(&self.node, (own, known), wait) => answer,
                 () = self.servers.failed_over() => continue,
                 () = overdue(&mut self.newest, own, self.servers.scale_interval(Self::STALE_REQUEST_TIMEOUT)) => {
-                    // Either the server is silent, or its response was just about to arrive.
+                    // Either the server is unresponsive, or its response was just about to arrive.
                     tracing::debug!(%own, "timed out waiting for a newer generation");
                     repeated += 1;
                     if repeated % Self::MAX_RETRIES == 0 {
@@ -58,7 +58,7 @@ impl GenerationWatcher {
                         Some(last) => generation.completed(&last),
                         None => Some(generation),
                     };
-                    // If the units do not give the plan, the next request asks for the whole of it.
+                    // If the node config cannot be reconstructed from the cached units, the next request fetches it in full.
                     let Some(generation) = last.clone().map(|generation| (generation, spans)) else { continue };
                     if events.send(AgentEvent::GenerationOffered(Box::new(generation))).is_err() {
                         return;
@@ -97,7 +97,7 @@ impl GenerationWatcher {
     }
 }
 
-/// Waits until the response to a heartbeat tells of a generation newer than `own`. Returns false if that cannot happen any more.
+/// Waits until a heartbeat response reports a generation newer than `own`. Returns false if the channel is closed.
 async fn has_newer(newest: &mut watch::Receiver<GenerationNumber>, own: GenerationNumber) -> bool {
     newest.wait_for(|newest| *newest > own).await.is_ok()
 }

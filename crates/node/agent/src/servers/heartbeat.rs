@@ -37,7 +37,7 @@ pub(crate) struct Report {
     pub(crate) log_sinks: Vec<LogSinkFailure>,
 }
 
-/// A heartbeat that a server has answered.
+/// A heartbeat that a server has acknowledged.
 #[derive(Debug)]
 pub(crate) struct AckedHeartbeat {
     pub(crate) reply: HeartbeatReply,
@@ -68,7 +68,7 @@ pub(crate) struct Heartbeats {
     pub(crate) directory: Option<[u64; 2]>,
     /// The newest measurement of the machine's clock.
     pub(crate) clock: watch::Receiver<Option<ClockReport>>,
-    /// The time at which the last answered heartbeat was sent.
+    /// The send time of the last acknowledged heartbeat.
     pub(crate) contact: watch::Sender<Uptime>,
     /// The node that the servers want this one to watch.
     pub(crate) watched: watch::Sender<Option<WatchedNode>>,
@@ -77,7 +77,7 @@ pub(crate) struct Heartbeats {
 impl Heartbeats {
     /// The minimum time between two heartbeats, so that quick changes are sent together.
     const MIN_INTERVAL: Duration = Duration::from_millis(20);
-    /// The time that the last heartbeat before the agent's end may take.
+    /// The timeout for the final heartbeat at shutdown.
     const FINAL_HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(500);
 
     pub(crate) async fn run(
@@ -169,7 +169,7 @@ impl Heartbeats {
         }
     }
 
-    /// Passes on a response. The agent's loop is woken only for what differs from `announced`, the content of the last one.
+    /// Handles a response. The main loop is woken only if it differs from `announced`, the previous one.
     fn take(
         &self,
         heartbeat: AckedHeartbeat,
@@ -209,7 +209,7 @@ impl Heartbeats {
         self.beginning + align_down(sent + every - self.beginning, every)
     }
 
-    /// Confirms the report that a server knows already. `every` is the time between heartbeats.
+    /// Sends a keepalive for a report that the server already has. `every` is the heartbeat interval.
     async fn confirm(
         &self,
         stream: &mut HeartbeatStream,
@@ -239,14 +239,13 @@ impl Heartbeats {
         self.servers.client().heartbeat(&self.node, &heartbeat).await
     }
 
-    /// Sends the last heartbeat of an agent whose replicas have ended or are about to: nobody needs to wait until its lease
-    /// expires.
+    /// Sends the final heartbeat of an agent whose replicas are stopping, so that the servers need not wait for its lease to expire.
     pub(crate) async fn send_leaving(&self, report: &Report) {
         // Without a response, the lease simply expires.
         self.send_last(Heartbeat { leaving: true, ..self.heartbeat(report, None, 0) }).await;
     }
 
-    /// Sends the last heartbeat of an agent that another one will follow. Returns the time until which singletons may run.
+    /// Sends the final heartbeat before an agent restart. Returns the fencing deadline of singletons.
     pub(crate) async fn send_returning(&self, report: &Report) -> Option<Uptime> {
         let sent = Uptime::now();
         let reply = self.send_last(Heartbeat { returning: true, ..self.heartbeat(report, None, 0) }).await?;

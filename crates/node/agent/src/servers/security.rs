@@ -3,12 +3,12 @@ use std::time::Duration;
 use icefield_client::{Http, HttpOptions, Keyring};
 use icefield_pki::{ExpectedPeer, LocalToken};
 
-/// The way in which an agent and the servers of its cluster authenticate each other.
+/// The authentication mode between an agent and its servers.
 #[derive(Debug, Clone)]
 pub enum Security {
     /// A token, for a cluster that speaks plain HTTP and is limited to this machine.
     Plain(LocalToken),
-    /// Certificates. The agent keeps its own in its data directory and renews it.
+    /// mTLS. The agent stores its certificate in its data directory and renews it.
     Tls(Keyring),
 }
 

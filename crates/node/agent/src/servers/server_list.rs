@@ -9,13 +9,13 @@ use super::Servers;
 
 /// The average time between two updates of the list, in a small fleet.
 const INTERVAL: Duration = Duration::from_secs(600);
-/// The upper bound of the first random pause, which keeps agents that hear of a change together from asking together. It is short,
-/// because the next change may come soon.
+/// The maximum initial jitter, so that agents do not all refresh at once after a change. It is short, because the next change may follow
+/// soon.
 const INITIAL_JITTER: Duration = Duration::from_secs(4);
 
-/// Keeps the lists of the cluster's servers and of removed servers up to date, until it is cancelled. It asks all servers from time
-/// to time, and also soon after `announced` names a revision of the list that is not the known one. It asks all of them because a
-/// removed server, which this agent may report to, would not tell of its own removal. `configured` are the URLs that the user gave.
+/// Keeps the lists of current and removed servers up to date, until cancelled. It polls all servers periodically, and soon after
+/// `announced` reports an unknown revision of the list. It polls all of them because this agent may be connected to a removed server, which
+/// would not report its own removal. `configured` are the URLs that the user gave.
 pub(crate) async fn refresh_server_list(
     keyring: Keyring,
     configured: Vec<String>,

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Servers;
 
-/// Tries TCP handshakes with the node that the servers name, and tells them when its machine stops answering.
+/// Probes an assigned peer with TCP handshakes, and reports to the servers when it becomes unreachable.
 pub(crate) struct NodeWatcher {
     pub(crate) servers: Servers,
     pub(crate) node: Name,
@@ -19,12 +19,12 @@ pub(crate) struct NodeWatcher {
 }
 
 impl NodeWatcher {
-    /// The time between two handshakes, and the bounds of their timeout. In between, it is four times the last round trip.
+    /// The probe interval, and the bounds of the probe timeout. Within them, the timeout is four times the last round trip.
     const PROBE_INTERVAL: Duration = Duration::from_millis(200);
     const PROBE_TIMEOUT: (Duration, Duration) = (Duration::from_millis(150), Duration::from_secs(1));
-    /// The most reports of one silence, and the pause between two.
+    /// The maximum number of reports per outage, and the interval between them.
     const REPORT_LIMITS: (u32, Duration) = (3, Duration::from_millis(300));
-    /// The time between two handshakes with a node that does not answer.
+    /// The probe interval while the peer is unreachable.
     const UNREACHABLE_INTERVAL: Duration = Duration::from_secs(2);
 
     pub(crate) async fn run(self) {
@@ -44,7 +44,7 @@ impl NodeWatcher {
         }
     }
 
-    /// Returns true if this machine's own kernel would answer.
+    /// Returns true if the target is on this machine, where a probe would prove nothing.
     fn shares_kernel(&self, target: &WatchedNode) -> bool {
         *target.api.host() == self.address
             || target.api.host().parse().is_ok_and(|address: IpAddr| address.is_loopback())

@@ -21,17 +21,17 @@ impl Channel {
         Ok(Self(AsyncFd::with_interest(end, interest)?))
     }
 
-    /// Takes over the side of a terminal that a user has.
+    /// Wraps the master side of a PTY.
     pub(super) fn terminal(end: OwnedFd) -> io::Result<Self> {
         Self::pipe(end, Interest::READABLE | Interest::WRITABLE)
     }
 
-    /// Returns the next output; empty at its end.
+    /// Returns the next chunk of output; empty at EOF.
     pub(super) async fn read(&self) -> io::Result<Bytes> {
         let mut buffer = vec![0; CHUNK_SIZE];
         let read = self.0.async_io(Interest::READABLE, |end| Ok(rustix::io::read(end, &mut buffer[..])?)).await;
         let length = match read {
-            // This is how a terminal says that no program has it open any more.
+            // A PTY returns EIO once no process has it open.
             Err(error) if error.raw_os_error() == Some(Errno::IO.raw_os_error()) => 0,
             length => length?,
         };

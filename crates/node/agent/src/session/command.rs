@@ -21,10 +21,10 @@ use super::channel::Channel;
 use super::replica::{RunningReplica, SessionError};
 use super::streams::{Streams, set_size};
 
-/// The time that the shim may take to end a command. It kills what is left after its own grace period.
+/// The time that the shim gets to stop a command. It kills any remaining processes after its own grace period.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A command that runs beside a replica.
+/// An `exec` command in a replica.
 #[derive(Debug)]
 pub(super) struct Command {
     /// The shim that supervises it.
@@ -82,16 +82,16 @@ impl Command {
         Arc::clone(&self.streams)
     }
 
-    /// Returns when the command has ended, and everything that it has started.
+    /// Waits until the command and its descendants have exited.
     pub(super) async fn ended(&mut self) {
         let code = self.shim.wait().await.map_or(1, code);
         let replica_exited = self.replica.pid().is_some() && !self.replica.is_alive();
         self.streams.end.send_replace(Some(SessionEnd { code, replica_exited }));
     }
 
-    /// Ends the command and everything that it has started.
+    /// Terminates the command and its descendants.
     pub(super) async fn end(&mut self) {
-        // A terminal that is gone hangs up; that is the only signal that shells obey.
+        // Interactive shells ignore SIGTERM, but exit on SIGHUP.
         let signal = if self.streams.has_terminal { Signal::HUP } else { Signal::TERM };
         // The shim was not waited for, so its process id cannot have been reused.
         if let Some(pid) = self.shim.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?)) {

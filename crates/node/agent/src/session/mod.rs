@@ -1,15 +1,15 @@
-//! Sessions of people with running replicas: commands beside them, copies of files, and connections to their ports.
+//! User sessions with running replicas: `exec`, `cp` and `port-forward`.
 //!
 //! A server opens a session with `POST /v1/replicas/SERVICE/INDEX/session`. The first line of the body is a [`SessionRequest`]; the
 //! rest of the body, and the response, are an HTTP/2 connection with the client. So each of the command's streams has its own flow
 //! control, and pings tell both sides when the other is gone.
 //!
 //! - `replica` finds the running replica, with its user, environment and working directory.
-//! - `command` starts the command, through the shim, which ends everything that it has started.
-//! - `streams` answers the client's requests within the session: for input, output, the size of the terminal, and the exit code.
-//! - `ports` answers them if the session forwards connections instead.
-//! - `volumes` exports or imports the volumes of a replica, which does not run meanwhile.
-//! - `channel` is the agent's end of a pipe or a terminal.
+//! - `command` starts the command through the shim, which also terminates its descendants.
+//! - `streams` serves the client's requests for stdin, output, terminal resizes and the exit code.
+//! - `ports` serves port-forwarding sessions.
+//! - `volumes` exports or imports the volumes of a replica, which is stopped meanwhile.
+//! - `channel` is the agent's end of a pipe or PTY.
 
 mod channel;
 mod command;
@@ -54,13 +54,13 @@ const MAX_SESSIONS: usize = 64;
 /// The time in which the first line of a session must arrive.
 const FIRST_LINE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The time without any traffic after which the client is asked for a sign of life, and the time that it has to answer.
+/// The HTTP/2 keepalive interval and timeout.
 const KEEPALIVE: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(20));
 
-/// The number of bytes of each stream that the client may send before the command has read them.
+/// The flow control window of each stream, in bytes.
 const STREAM_WINDOW: u32 = 256 << 10;
 
-/// The number of bytes that may wait on their way to the client.
+/// The size of the output buffer, in bytes.
 const BUFFER_SIZE: usize = 64 << 10;
 
 /// The time that a client has to fetch the rest of the output after the command has ended.
@@ -175,7 +175,7 @@ async fn first_line(body: &mut (impl AsyncBufRead + Unpin)) -> io::Result<Sessio
     Ok(serde_json::from_slice(&line)?)
 }
 
-/// Serves the client of a command until it leaves, and then ends the command.
+/// Serves an `exec` session until the client disconnects, and then terminates the command.
 async fn serve_command(
     mut command: Command,
     connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -198,7 +198,7 @@ async fn serve_port(
     exchange(connection, ports::router(port)).await;
 }
 
-/// Copies volumes from or to a client until that is done, or the client leaves.
+/// Serves a volume export or import until it completes or the client disconnects.
 async fn serve_volumes(
     transfer: VolumeTransfer,
     connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -214,7 +214,7 @@ async fn serve_volumes(
     }
 }
 
-/// Answers the requests of a client until it leaves.
+/// Serves a client's requests until it disconnects.
 async fn exchange(connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static, router: Router) {
     let mut builder = http2::Builder::new(TokioExecutor::new());
     builder

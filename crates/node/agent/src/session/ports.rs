@@ -18,7 +18,7 @@ use tokio_util::io::ReaderStream;
 use super::replica::{RunningReplica, SessionError};
 use crate::probe::Target;
 
-/// The time that a replica has to accept a connection.
+/// The timeout for connecting to the replica.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A port of a replica to which connections are forwarded.
@@ -47,7 +47,7 @@ impl ForwardedPort {
     }
 }
 
-/// Returns the request that a client can make for each of its connections.
+/// Returns the route that the client calls for each forwarded connection.
 pub(super) fn router(port: ForwardedPort) -> Router {
     Router::new().route("/connect", post(connect)).with_state(Arc::new(port))
 }
@@ -74,7 +74,7 @@ async fn send(body: Body, mut writer: OwnedWriteHalf) {
     let mut chunks = body.into_data_stream();
     while let Some(chunk) = chunks.next().await {
         let Ok(chunk) = chunk else {
-            // The client is gone. An orderly end would tell the replica that it has got everything.
+            // The client is gone. A clean shutdown would make the replica think that the stream is complete.
             return writer.forget();
         };
         if writer.write_all(&chunk).await.is_err() {

@@ -7,12 +7,12 @@ use icefield_runtime::process::Process;
 #[derive(Debug)]
 pub(super) struct RunningReplica {
     pub(super) dirs: ReplicaDir,
-    /// The order of its run, with the user that commands beside it get.
+    /// The launch spec of its run, including the user for `exec` commands.
     pub(super) spec: LaunchSpec,
     pub(super) process: Process,
 }
 
-/// The reason why there is no session.
+/// An error while opening a session.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum SessionError {
     #[error("{0} is not running; see `icefield status`")]
@@ -42,8 +42,7 @@ impl RunningReplica {
         }
     }
 
-    /// Returns the variables of a program that runs beside the replica. Those with secrets come from its process, because no file
-    /// has them.
+    /// Returns the environment for an `exec` command. Secret variables are read from the replica's process, because no file holds them.
     pub(super) fn environment(&self) -> Vec<(String, String)> {
         // A sandbox has its variables already.
         if self.spec.sandbox.is_some() {

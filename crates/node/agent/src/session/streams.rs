@@ -17,7 +17,7 @@ use tokio::sync::watch;
 
 use super::channel::Channel;
 
-/// The streams of a session's command, and its end.
+/// The stdio streams and the exit status of a session's command.
 #[derive(Debug)]
 pub(super) struct Streams {
     /// Its standard input, until that is closed.
@@ -29,7 +29,7 @@ pub(super) struct Streams {
     pub(super) end: watch::Sender<Option<SessionEnd>>,
 }
 
-/// Returns the requests that a client can make within a session.
+/// Returns the routes within an `exec` session.
 pub(super) fn router(streams: Arc<Streams>) -> Router {
     Router::new()
         .route("/input", post(write_input))
@@ -40,8 +40,8 @@ pub(super) fn router(streams: Arc<Streams>) -> Router {
         .with_state(streams)
 }
 
-/// Passes the body to the command. Its input ends with the body, but not if the body breaks off: the command would take half of a
-/// file for all of it.
+/// Pipes the body to the command's stdin. EOF is not sent if the body is aborted, or the command would mistake a truncated file for a
+/// complete one.
 async fn write_input(State(streams): State<Arc<Streams>>, body: Body) -> StatusCode {
     let input = streams.input.lock().clone();
     let Some(input) = input else { return StatusCode::GONE };
@@ -80,7 +80,7 @@ async fn resize(State(streams): State<Arc<Streams>>, Query(size): Query<WindowSi
     }
 }
 
-/// Sets the size of a terminal's window. The kernel tells its programs.
+/// Sets the terminal's window size. The kernel then sends SIGWINCH.
 pub(super) fn set_size(terminal: &Channel, size: WindowSize) -> io::Result<()> {
     let size = Winsize { ws_row: size.rows, ws_col: size.columns, ws_xpixel: 0, ws_ypixel: 0 };
     Ok(tcsetwinsize(terminal, size)?)

@@ -29,10 +29,10 @@ use tokio_util::io::{ReaderStream, StreamReader, SyncIoBridge};
 use crate::volumes::removal::{delete_removed, move_to_trash};
 use crate::volumes::{HoldError, ReplicaVolumes, SpaceLimitedReader, VolumeHolds};
 
-/// The bytes that may wait between the client and the files.
+/// The size of the transfer buffer, in bytes.
 const BUFFER_SIZE: usize = 256 << 10;
 
-/// The time in which a client must take some bytes. The replica does not run meanwhile.
+/// The timeout for a client that stops reading. The replica is down during the transfer.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The direction of a transfer.
@@ -59,7 +59,7 @@ pub(super) struct VolumeTransfer {
 struct ClientSide {
     /// The other end of the archive, until a request takes it.
     archive: Mutex<Option<DuplexStream>>,
-    /// The message at the end, for people. An error is one that ended the transfer.
+    /// The result of the transfer, with a summary for the user.
     outcome: watch::Sender<Option<Result<String, Arc<TransferError>>>>,
 }
 
@@ -89,7 +89,7 @@ impl VolumeTransfer {
         Self { dirs, holds, id, action, archive, client: Arc::new(client) }
     }
 
-    /// Returns the requests that the client can make within the session, like those for a command.
+    /// Returns the routes within the session, which mirror those of `exec`.
     pub(super) fn router(&self) -> Router {
         Router::new()
             .route("/output", get(read_archive))
@@ -99,7 +99,7 @@ impl VolumeTransfer {
             .with_state(Arc::clone(&self.client))
     }
 
-    /// Carries out the transfer. The replica starts again at its end, also if this is cancelled.
+    /// Runs the transfer. The replica restarts afterwards, even if this is cancelled.
     pub(super) async fn run(self) {
         let Self { dirs, holds, id, action, archive, client } = self;
         let done = match action {
@@ -204,7 +204,7 @@ fn check_empty(dirs: &DataDir, id: &ReplicaId, own: &ReplicaVolumes, replace: bo
     }
 }
 
-/// A directory for volumes that are not complete yet. It is deleted in the end, with whatever is in it then.
+/// A staging directory for incomplete volumes. It is deleted with its contents when dropped.
 struct StagingDir {
     dirs: DataDir,
     directory: PathBuf,
@@ -243,13 +243,13 @@ async fn read_archive(State(client): State<Arc<ClientSide>>) -> Response {
     }
 }
 
-/// Passes the body on. If it breaks off, the archive does not end, because half of one could pass for a whole one.
+/// Forwards the body. EOF is not sent if it is aborted, because a truncated archive could look complete.
 async fn write_archive(State(client): State<Arc<ClientSide>>, body: Body) -> StatusCode {
     let Some(mut archive) = take(&client) else { return StatusCode::GONE };
     let mut body = StreamReader::new(body.into_data_stream().map_err(io::Error::other));
     match tokio::io::copy(&mut body, &mut archive).await {
         Ok(_) => StatusCode::NO_CONTENT,
-        // The other end says why it takes no more.
+        // The reader reports why it stopped.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => StatusCode::GONE,
         Err(_) => std::future::pending().await,
     }

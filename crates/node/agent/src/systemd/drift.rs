@@ -5,7 +5,7 @@ use icefield_plan::ReplicaId;
 use icefield_runtime::launch::SystemdUnits;
 use icefield_runtime::time::Moment;
 
-/// The changes that somebody else made to units on this node, and that the agent has reverted.
+/// Manual changes to systemd units that the agent has detected and reverted.
 #[derive(Debug, Default)]
 pub(crate) struct Drift {
     /// The time of the next check, if there is anything to check.

@@ -20,13 +20,13 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time for which a starting agent waits until systemd reports the state of units.
 const SHOW_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The first and the longest pause between two queries while units change.
+/// The initial and maximum polling interval while units change state.
 const POLL_BACKOFF: (Duration, Duration) = (Duration::from_millis(10), Duration::from_millis(200));
 
-/// The longest pause between two queries if changes cannot be watched.
+/// The maximum polling interval if changes cannot be watched.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Notices when the service has ended.
+/// Detects when a systemd service exits.
 pub(crate) struct UnitWatch {
     units: SystemdUnits,
     /// The invocation id of the main unit, once it is known.
@@ -85,7 +85,7 @@ async fn first_process(spec: &LaunchSpec, units: &SystemdUnits) -> Result<(Proce
         if state.has_ended() {
             return match state.outcome(spec.memory) {
                 Outcome::NotStarted { message } => Err(StartError::retryable(message)),
-                // The program has already ended. This is reported as its end, and not as a failed start.
+                // The process has already exited. Report an exit rather than a failed start.
                 _ if state.last_pid > 0 => Ok((Process::of_exited(state.last_pid), None)),
                 outcome => Err(StartError::retryable(outcome)),
             };
@@ -108,7 +108,7 @@ fn invocation(state: &UnitState) -> Option<String> {
     state.is_up().then(|| state.invocation.clone())
 }
 
-/// Returns the state of the service. If systemd does not answer, it is asked again until it does.
+/// Returns the state of the service, retrying until systemd responds.
 async fn show(units: &SystemdUnits) -> UnitState {
     let mut pause = POLL_BACKOFF.0;
     loop {

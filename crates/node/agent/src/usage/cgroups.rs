@@ -22,7 +22,7 @@ pub(super) fn memory(groups: &[PathBuf]) -> Option<u64> {
     })
 }
 
-/// Reads the time for which a limit has held the processes of cgroups back, in microseconds.
+/// Reads the CPU throttling time of the cgroups, in microseconds.
 pub(super) fn throttled_time(groups: &[PathBuf]) -> u64 {
     let names = [("throttled_usec", 1), ("throttled_time", 1_000)];
     groups.iter().find_map(|group| field(&group.join("cpu.stat"), &names)).unwrap_or(0)

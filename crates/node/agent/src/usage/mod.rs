@@ -1,6 +1,6 @@
 //! The CPU time and the memory that replicas use.
 //!
-//! The cgroups of a replica know both. On machines without them, its processes are added up.
+//! Both come from the replica's cgroups. Without cgroups, they are summed over its processes.
 
 mod cgroups;
 mod processes;
@@ -42,7 +42,7 @@ pub(crate) fn router(dirs: DataDir, node: Name) -> Router {
     Router::new().route("/v1/usage", get(measured))
 }
 
-/// A running replica, and what it uses.
+/// A running replica and its resource usage.
 #[derive(Debug, Clone)]
 pub(crate) struct ReplicaMeasurement {
     pub(crate) at: Instant,
@@ -54,12 +54,12 @@ pub(crate) struct ReplicaMeasurement {
     /// The memory, in bytes.
     pub(crate) memory: u64,
     memory_limit: Bytes,
-    /// True if the groups do not count CPU time, so that it is the sum of the processes.
+    /// True if the cgroups have no CPU accounting, so that CPU time is summed over the processes.
     is_summed: bool,
 }
 
 impl ReplicaMeasurement {
-    /// Returns the time for which a limit has held it back, in microseconds.
+    /// Returns the CPU throttling time, in microseconds.
     pub(crate) fn throttled_time(&self) -> u64 {
         cgroups::throttled_time(&self.groups)
     }
@@ -149,7 +149,7 @@ fn measured_cgroups(spec: &LaunchSpec, process: &Process) -> (Vec<PathBuf>, Byte
     match (&spec.units, &spec.sandbox, process.pid()) {
         (Some(_), _, Some(pid)) => (groups_of(pid), spec.memory),
         (_, Some(sandbox), _) => match groups_of_container(&spec.groups) {
-            // The node cannot tell the memory of a guest from that of its machine.
+            // The node cannot distinguish the guest's memory from the VMM's.
             own if own.is_empty() => {
                 (spec.groups.clone(), Bytes::new(spec.memory.get().saturating_add(sandbox.overhead.get())))
             }

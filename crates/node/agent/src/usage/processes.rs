@@ -53,8 +53,8 @@ fn all() -> ProcessTree {
     tree
 }
 
-/// Adds up what the descendants of the process `root` use. Processes that have ended count with the parent that has waited for them.
-/// Memory that several processes share counts for each.
+/// Sums the resource usage of the descendants of `root`. Exited processes count towards the parent that reaped them. Shared memory counts
+/// once per process.
 pub(super) fn sum(tree: &ProcessTree, root: u32) -> Resources {
     let mut ticks = 0;
     let mut pages = 0;

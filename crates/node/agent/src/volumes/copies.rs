@@ -39,7 +39,7 @@ impl Copies {
         copies
     }
 
-    /// Begins with the copies that a new plan has, and ends those that it no longer has.
+    /// Starts the copies in a new node config, and cancels those that it no longer has.
     pub(crate) fn sync(&mut self, fetches: &BTreeMap<VolumeId, VolumeFetch>) {
         let over = self.copies.extract_if(.., |(id, epoch), _| fetches.get(id).is_none_or(|own| own.epoch != *epoch));
         for (id, epoch) in over.map(|(key, _)| key).collect::<Vec<_>>() {

@@ -1,4 +1,4 @@
-//! Copies volumes from the node that they move away from.
+//! Copies a migrating volume from its source node.
 
 use std::fs::DirBuilder;
 use std::io;
@@ -25,30 +25,30 @@ use super::routes::SIZE_HEADER;
 use super::space::{SpaceLimitedReader, free_for_copies};
 use crate::Security;
 
-/// The time in which the other node must send something. After that, the replica goes on there.
+/// The idle timeout for the source node. After it, the move is aborted and the replica resumes there.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// The time for the beginning of its response. Before that, it adds up the sizes of all files.
+/// The timeout for the response head. The source first sums the sizes of all files.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
-/// The time that the replica may take to end there.
+/// The time to wait for the replica to stop on the source node.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3600);
 /// The pause between two attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
-/// The number of copies that may break off.
+/// The maximum number of interrupted transfers.
 const MAX_INTERRUPTIONS: u32 = 5;
 /// The time between two reports of the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-/// The bytes that may wait to be written.
+/// The size of the write buffer, in bytes.
 const BUFFER_SIZE: usize = 256 << 10;
 
 /// The result of an attempt that did not complete the copy.
 enum FailedAttempt {
-    /// The other node does not answer.
+    /// The source node is unreachable.
     Unreachable(String),
-    /// The other node asks for patience.
+    /// The source node is not ready to send yet.
     NotReady,
-    /// The copy broke off, or was damaged on its way.
+    /// The transfer was interrupted or corrupted.
     Interrupted(String),
-    /// This node cannot take the copy.
+    /// This node cannot store the copy.
     Failed(CopyFailure, String),
 }
 
@@ -150,7 +150,7 @@ async fn attempt(
     }
 }
 
-/// Passes on everything that `from` sends, and reports how much that is.
+/// Forwards everything from `from`, and reports the progress.
 async fn pump(
     mut from: impl AsyncRead + Unpin,
     mut to: impl tokio::io::AsyncWrite + Unpin,
@@ -170,7 +170,7 @@ async fn pump(
         }
         copied += read as u64;
         if to.write_all(&buffer[..read]).await.is_err() {
-            // The other end says why it does not take the rest.
+            // The reader reports why it stopped.
             return Ok(());
         }
     }

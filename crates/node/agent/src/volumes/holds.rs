@@ -1,4 +1,4 @@
-//! Replicas that do not run for a while, because their volumes are copied or replaced.
+//! Keeps replicas stopped while their volumes are copied or replaced.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,10 +12,10 @@ use tokio::sync::{mpsc, watch};
 use super::VolumeStore;
 use crate::agent_loop::AgentEvent;
 
-/// The time that a replica may take to end.
+/// The time to wait for a replica to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(900);
 
-/// The volumes on this node's own disk, as far as others may ask for them.
+/// The local volumes that are available for transfers.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct NodeVolumes {
     /// The volumes of the replicas that belong here.
@@ -37,11 +37,11 @@ pub(crate) struct ReplicaVolumes {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct SentVolume {
     pub(crate) send: VolumeSend,
-    /// True if its replica does not run, and will not.
+    /// True if its replica is stopped and will not restart.
     pub(crate) is_quiesced: bool,
 }
 
-/// The connection between the agent's loop, which starts and stops replicas, and those who copy their volumes.
+/// Coordinates volume transfers with the main loop, which starts and stops replicas.
 #[derive(Debug, Clone)]
 pub(crate) struct VolumeHolds {
     store: VolumeStore,
@@ -51,7 +51,7 @@ pub(crate) struct VolumeHolds {
     events: mpsc::UnboundedSender<AgentEvent>,
 }
 
-/// A replica that does not run as long as this exists.
+/// A guard that keeps a replica stopped until it is dropped.
 #[derive(Debug)]
 pub(crate) struct Hold {
     holds: VolumeHolds,
@@ -78,7 +78,7 @@ impl VolumeHolds {
         &self.store
     }
 
-    /// Returns the volumes on this node, as the loop has last told them.
+    /// Returns the local volumes, as last published by the main loop.
     pub(crate) fn volumes(&self) -> watch::Ref<'_, NodeVolumes> {
         self.volumes.borrow()
     }
@@ -122,7 +122,7 @@ impl VolumeHolds {
         Ok(hold)
     }
 
-    /// Lets the loop look at the holds and the disk again.
+    /// Wakes the main loop to recheck the holds and rescan the disk.
     pub(super) fn notify(&self) {
         // Sending fails only if the agent has ended.
         let _ = self.events.send(AgentEvent::VolumesChanged);

@@ -22,5 +22,5 @@ pub(crate) use owner::change_owner_of_directories;
 pub(crate) use space::SpaceLimitedReader;
 pub(crate) use store::{DesiredVolume, Scan, VolumeStore};
 
-/// The time for adding up the sizes of files. If there are so many that it takes longer, the result is too small.
+/// The timeout for summing file sizes. On a timeout, the result is an underestimate.
 pub(crate) const MEASURE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(20);

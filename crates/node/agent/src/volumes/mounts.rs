@@ -1,4 +1,4 @@
-//! Volumes that are not on the node: mounted before their replica starts, and unmounted when it has ended.
+//! Network volumes: mounted before their replica starts, and unmounted after it exits.
 
 use std::fs;
 use std::io;
@@ -11,7 +11,7 @@ use icefield_runtime::launch::Mount;
 use icefield_spec::VolumeSource;
 use tokio::process::Command;
 
-/// The time that one command may take; an unreachable file server must not block a replica for ever.
+/// The timeout for each command, so that an unreachable file server cannot block a replica forever.
 const MOUNT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The directories that are searched for mount programs in addition to `PATH`.
 const SYSTEM_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
@@ -44,7 +44,7 @@ pub(crate) enum ProgramError {
     Missing { program: &'static str, package: &'static str },
     #[error("{command}: {source}")]
     NotRun { command: String, source: io::Error },
-    /// The program ended with an error, and wrote this message.
+    /// The command failed with this message.
     #[error("{command}: {message}")]
     Failed { command: String, message: String },
 }
@@ -127,7 +127,7 @@ impl Mounter {
                 commands.push((rbd, vec!["map".into(), "--exclusive".into(), format!("{pool}/{image}")]));
             }
         }
-        // Whoever declares a service chooses what is mounted, so no file there may grant rights on this node. The last option wins.
+        // A tenant chooses what is mounted, so no file on it may grant privileges on this node. The last option wins.
         let options = mount.source.options();
         let mut arguments = ["-t", mount.source.filesystem(), "-o", &options].map(str::to_owned).to_vec();
         arguments.extend([mount.source.device(), mount.target.display().to_string()]);

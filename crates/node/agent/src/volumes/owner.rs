@@ -14,9 +14,8 @@ use rustix::fs::{XattrFlags, getxattr, getxattr_query, setxattr};
 
 /// Makes a run's directories belong to its user. That can take long for a volume with many files.
 ///
-/// An NFS export may not let this machine's root change owners; then the export's permissions decide what the service can do. An
-/// NFS volume that replicas share changes owner only if it belongs to root. Otherwise, nodes with other user numbers would take it
-/// from each other.
+/// An NFS export with `root_squash` forbids chown; its own permissions then apply. A shared NFS volume is chowned only if root owns it.
+/// Otherwise, nodes with different UIDs for the service would keep taking it from each other.
 ///
 /// # Errors
 /// The owner of a path cannot be changed.
@@ -58,17 +57,16 @@ pub(crate) async fn change_owner_of_directories(spec: &LaunchSpec) -> Result<(),
     task.await.unwrap_or_else(|error| Err(OwnerError::Aborted(error)))
 }
 
-/// Returns a directory of a service's own user to root. Its contents stay as they are, because root can use them anyway. Files that
-/// root adds are handed over once the service has its own user again. A directory that a root program gave to another user stays with
-/// that user.
+/// Chowns a service user's directory back to root. This is not recursive, because root can access the contents anyway. Files that root adds
+/// are chowned once the service has its own user again. A directory that a root process gave to another user is left unchanged.
 fn return_to_root(directory: &Path) -> Result<(), OwnerError> {
     let returned = Handle::open(directory)
         .and_then(|root| if is_own(root.metadata().uid()) { root.set_owner(0, 0) } else { Ok(()) });
     returned.map_err(|source| OwnerError::ToRoot { path: directory.to_owned(), source })
 }
 
-/// Makes a directory and everything in it belong to the account's user, if the directory belongs to another one. The directory itself comes
-/// last, so its owner shows that the work is complete: after an interruption, it begins again.
+/// Recursively chowns a directory to the account's user, unless that user already owns it. The directory itself comes last, so its owner
+/// marks completion, and an interrupted chown is repeated.
 ///
 /// Nothing outside of the directory changes owner. Symbolic links change owner but are not followed. Mounted file systems and devices
 /// are skipped. So is a file with several hard links that did not belong to the directory's owner: it may be somebody else's.

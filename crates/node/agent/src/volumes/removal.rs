@@ -1,4 +1,4 @@
-//! Removes unused volumes when a person asks for that.
+//! Deletes unused volumes at a user's request.
 
 use std::fs;
 use std::io;
@@ -35,7 +35,7 @@ pub(crate) fn remove(dirs: &DataDir, id: VolumeId) -> Result<(), RemovalError> {
     Ok(())
 }
 
-/// Moves a directory to those that [`delete_removed`] deletes.
+/// Moves a directory to the trash that [`delete_removed`] empties.
 pub(crate) fn move_to_trash(dirs: &DataDir, directory: &Path) -> io::Result<()> {
     let removed = dirs.removed_volumes();
     fs::create_dir_all(&removed)?;

@@ -26,7 +26,7 @@ use crate::api::error_response;
 /// The header with the size of a volume, in bytes.
 pub(super) const SIZE_HEADER: HeaderName = HeaderName::from_static("icefield-size");
 
-/// The bytes that may wait on their way to the other node.
+/// The size of the send buffer, in bytes.
 const BUFFER_SIZE: usize = 256 << 10;
 
 /// The node that sends a request; `None` in a cluster without certificates.
@@ -80,7 +80,7 @@ async fn send(
         return error_response(ErrorCode::NotFound, "no such volume is being moved to the requesting node");
     };
     let volume = holds.store().dirs().volume(id);
-    // A process that is none of this agent's could still write.
+    // A process that this agent does not manage could still be writing.
     if !sent.is_quiesced || !matches!(lock_holder(&volume.lock()), Ok(None)) {
         return error_response(ErrorCode::Unavailable, "its replica has not exited yet");
     }
@@ -99,7 +99,7 @@ async fn send(
     }
 }
 
-/// Returns an archive of a volume's data as it is made. It breaks off if a file cannot be read.
+/// Streams an archive of a volume's data. The stream is cut short if a file cannot be read.
 fn archive(data: PathBuf) -> Body {
     let (near, far) = tokio::io::duplex(BUFFER_SIZE);
     let near = SyncIoBridge::new(near);

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use icefield_spec::Bytes;
 use rustix::fs::statvfs;
 
-/// The space that a copy leaves on the disk, in bytes. With less, the node would get no new replicas.
+/// The disk space that a copy must leave free, in bytes. With less, no new replicas would be scheduled on the node.
 const RESERVED_BYTES: u64 = 256 << 20;
 
-/// The bytes after which the space is looked at again.
+/// The number of bytes between two checks of the free space.
 const CHECK_EVERY_BYTES: u64 = 32 << 20;
 
 /// Returns the free space for volumes in `directory`, without the reserve. Creates the directory if it does not exist.

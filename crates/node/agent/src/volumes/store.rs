@@ -21,7 +21,7 @@ use super::removal::{delete_removed, move_to_trash};
 #[derive(Debug, Clone)]
 pub(crate) struct VolumeStore {
     dirs: DataDir,
-    /// Held while metadata is read in order to change it.
+    /// Serializes read-modify-write cycles on metadata.
     changes: Arc<Mutex<()>>,
 }
 
@@ -77,8 +77,8 @@ impl VolumeStore {
         Ok(scan)
     }
 
-    /// Returns what the disk has of a volume; `None` if it has no data directory. A symbolic link is none: the agent would hand its
-    /// target over to the replica's user.
+    /// Returns the on-disk state of a volume; `None` if it has no data directory. A symlink does not count, because the agent would chown
+    /// its target to the replica's user.
     pub(crate) fn inspect(&self, id: VolumeId) -> Option<StoredVolume> {
         let volume = self.dirs.volume(id);
         fs::symlink_metadata(volume.data()).ok().filter(fs::Metadata::is_dir)?;

@@ -1,4 +1,4 @@
-//! A stand-in for the cluster, which serves one node's generation and receives its heartbeats.
+//! A fake server, which serves one node's generation and receives its heartbeats.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -105,7 +105,7 @@ impl Fixture {
         self.agent = Some(Agent::start(config).await.unwrap());
     }
 
-    /// Ends the agent immediately, as if it were killed.
+    /// Drops the agent immediately, as if it were killed.
     pub(crate) fn kill_agent(&mut self) {
         self.agent = None;
     }

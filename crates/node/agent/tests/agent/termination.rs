@@ -1,4 +1,4 @@
-//! Tests that a replica ends as a whole: all processes that it has started get the declared signal and the grace period.
+//! Tests that all processes of a replica get the stop signal and the grace period.
 
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -19,8 +19,8 @@ tests![
     a_daemonizing_process_gets_a_foreground_hint,
 ];
 
-/// Returns a unit whose start script calls another script through `launcher`. That one takes half a second to end, and notes in the
-/// returned file each signal that it gets.
+/// Returns a unit whose start script calls another script through `launcher`. That one takes half a second to exit, and logs each signal to
+/// the returned file.
 fn wrapped(fixture: &Fixture, launcher: &str) -> (Unit, PathBuf) {
     let inner = fixture.path("inner.sh");
     let outer = fixture.path("outer.sh");
@@ -67,7 +67,7 @@ async fn the_stop_signal_is_sent_even_if_the_stop_request_cannot_be_written() {
     std::fs::create_dir_all(fixture.replica_path("web/0", "stop.json/full")).unwrap();
     fixture.want(2, &[]);
     fixture.gone("web/0").await;
-    // Its supervisor asks what is left once more when the start script has ended.
+    // The supervisor signals the remaining processes again once the start script has exited.
     assert!(std::fs::read_to_string(&notes).unwrap().ends_with("asked\nended well\n"));
 }
 

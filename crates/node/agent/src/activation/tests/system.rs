@@ -136,7 +136,7 @@ impl Running {
         });
     }
 
-    /// Waits for a certain report. If `in_contact` is true, servers answer all the while.
+    /// Waits for a matching report. If `in_contact` is true, the servers stay reachable meanwhile.
     async fn until(&mut self, in_contact: bool, done: impl Fn(&SystemReport) -> bool) -> SystemReport {
         let reports = &mut self.reports;
         let contact = &self.contact;
@@ -224,7 +224,7 @@ async fn any_failure_or_hang_keeps_the_previous_system() {
         let expected = if how == "hang" { "timed out after" } else { "goes wrong, as it was told to" };
         assert!(report.message.contains(expected), "{step} {how}: {}", report.message);
         host.assert_fully_active("v1");
-        // A failed system is tried again only if somebody asks again.
+        // A failed system is retried only on request.
         host.inject_failure("");
         running.ask(host.desired("v2", 2));
         let report =
@@ -365,7 +365,7 @@ async fn drift_is_reported_and_corrected_unless_the_profile_was_changed() {
     let report = running.until(true, |report| !report.drift.is_empty()).await;
     assert!(report.drift[0].ends_with("-nixos-system-v1 was running instead; switched back"), "{:?}", report.drift);
     host.assert_fully_active("v2");
-    // If a person sets the profile, that is a decision, which the agent respects.
+    // The agent respects a profile that an operator has set manually.
     let set = Command::new("nix-env")
         .args(["--profile", host.path("profiles/system").to_str().unwrap(), "--set", host.system("v1").as_str()])
         .envs(&host.environment)

@@ -1,4 +1,4 @@
-//! Readiness checks decide over traffic, and liveness checks over restarts.
+//! Readiness checks gate traffic, and liveness checks trigger restarts.
 
 use super::table::up;
 use super::*;

@@ -105,7 +105,7 @@ impl RealProcesses {
 }
 
 proptest! {
-    /// HealthState that nothing runs twice, whatever happens in whatever order, and that in the end exactly the planned replicas run.
+    /// Checks that nothing runs twice under any order of events, and that the node converges to exactly the desired replicas.
     #[test]
     fn nothing_runs_twice_and_the_node_converges(steps in steps(), last in [0u32..3, 0u32..3, 0u32..3]) {
         let mut world = World::new(versions([0, 0, 0]));
@@ -121,7 +121,7 @@ proptest! {
             truth.execute(&mut world);
         }
         world.plan = Some(versions(last));
-        // From here on, all starts and checks succeed, and processes end when they are asked to.
+        // From here on, all starts and checks succeed, and processes exit when they are stopped.
         for _ in 0..20 {
             truth.execute(&mut world);
             for id in IDS {

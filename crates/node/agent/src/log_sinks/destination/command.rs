@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::Failure;
 use crate::log_sinks::line::LogLine;
 
-/// A program that takes lines on its standard input.
+/// A log sink that pipes lines to a command's stdin.
 #[derive(Debug)]
 pub(in crate::log_sinks) struct CommandSink {
     pub(super) command: Vec<String>,
@@ -25,12 +25,12 @@ pub(in crate::log_sinks) struct CommandSink {
 }
 
 impl CommandSink {
-    /// The time in which the program must end.
+    /// The timeout for the command.
     const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
     /// The number of bytes of its standard error that are read for the message.
     const MAX_STDERR: usize = 512;
 
-    /// Runs the program with these lines. It has accepted them if it ends with status 0. Processes that it leaves behind are killed.
+    /// Runs the command with these lines. Exit status 0 acknowledges them. Any processes that it orphans are killed.
     pub(super) async fn send(&self, lines: &[LogLine]) -> Result<(), Failure> {
         let (Some(program), Some((shim, shim_arguments))) = (self.command.first(), self.shim.split_first()) else {
             return Err(Failure::new("no command"));
@@ -77,13 +77,13 @@ impl CommandSink {
     }
 }
 
-/// Gives `input` to the program and waits for its end. `output` gets the beginning of its standard error.
+/// Writes `input` to the command and waits for it to exit. `output` gets the beginning of its stderr.
 async fn run(child: &mut Child, input: &[u8], output: &mut Vec<u8>) -> io::Result<ExitStatus> {
     let stdin = child.stdin.take();
     let stderr = child.stderr.take();
     let write = async {
         let Some(mut stdin) = stdin else { return };
-        // A program that ends early says by its status whether it has what it needs.
+        // If the command exits early, its status decides whether the lines were accepted.
         let _ = stdin.write_all(input).await;
     };
     let read = async {
@@ -98,7 +98,7 @@ async fn run(child: &mut Child, input: &[u8], output: &mut Vec<u8>) -> io::Resul
         tokio::join!(write, read);
         pending::<()>().await;
     };
-    // What it leaves running may hold its standard error open.
+    // An orphaned child may keep stderr open.
     tokio::select! {
         biased;
         () = streams => Err(io::ErrorKind::Other.into()),

@@ -20,7 +20,7 @@ pub(in crate::log_sinks) struct HttpSink {
     headers: HeaderMap,
     format: Format,
     node: Name,
-    /// The time for a whole request.
+    /// The timeout for a whole request.
     request_timeout: Duration,
 }
 
@@ -42,7 +42,7 @@ impl Format {
 }
 
 impl HttpSink {
-    /// The time for connecting, and the usual time for a whole request.
+    /// The connect timeout, and the default request timeout.
     const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
     const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
     /// The size of a response that is read, in bytes.
@@ -90,7 +90,7 @@ impl HttpSink {
         Ok(Self { http, network, url, headers, format, node, request_timeout: Self::REQUEST_TIMEOUT })
     }
 
-    /// Removes the values of secret headers from a response. Some servers repeat a token that they refuse.
+    /// Redacts the values of secret headers in a response. Some servers echo a token that they reject.
     fn redact_secrets(&self, text: &str) -> String {
         let secrets =
             self.headers.values().filter(|value| value.is_sensitive()).filter_map(|value| value.to_str().ok());
@@ -113,7 +113,7 @@ impl HttpSink {
         let pause = answer.headers().get(RETRY_AFTER).cloned();
         let text = read_body(answer, Self::MAX_RESPONSE_BYTES).await;
         if status.is_success() {
-            // A response that breaks off does not undo the acceptance.
+            // The status has acknowledged the lines, even if the body is truncated.
             return Ok(match self.format {
                 Format::Loki { .. } => Rejections::default(),
                 Format::Otlp => otlp::refusals(&text.unwrap_or_default()),

@@ -22,7 +22,7 @@ use self::network::Network;
 use self::syslog::SyslogSink;
 use super::line::LogLine;
 
-/// The facts about the node that log sinks need.
+/// The node settings that log sinks need.
 #[derive(Debug)]
 pub(crate) struct NodeContext {
     pub(crate) node: Name,
@@ -30,13 +30,13 @@ pub(crate) struct NodeContext {
     pub(crate) authorities: PathBuf,
     /// The variables of commands.
     pub(crate) environment: BTreeMap<String, String>,
-    /// The number of the user and the group that commands run as, if it is not the agent's user.
+    /// The UID and GID that commands run as; `None` for the agent's user.
     pub(crate) user: Option<u32>,
     /// The command that starts a shim.
     pub(crate) shim: Vec<OsString>,
 }
 
-/// The other end of a log sink.
+/// The destination of a log sink.
 #[derive(Debug)]
 pub(super) enum Destination {
     Http(HttpSink),
@@ -44,20 +44,20 @@ pub(super) enum Destination {
     Command(CommandSink),
 }
 
-/// The reason why lines must be sent again later.
+/// A retryable failure to send lines.
 #[derive(Debug)]
 pub(super) struct Failure {
     pub(super) reason: String,
-    /// The time for which the other end wants to be left alone.
+    /// The retry delay that the destination has requested.
     pub(super) pause: Option<Duration>,
 }
 
-/// The outcome of an attempt to send lines, if it is not success.
+/// An error while sending a batch.
 #[derive(Debug)]
 enum SendError {
-    /// They must be sent again later.
+    /// A transient failure: retry the batch later.
     Failed(Failure),
-    /// They will never be accepted together. The text says why.
+    /// The batch was permanently rejected, for this reason.
     Refused(String),
 }
 
@@ -128,7 +128,7 @@ impl Destination {
         }
     }
 
-    /// Returns the time to collect lines before the next attempt.
+    /// Returns the flush interval.
     pub(super) const fn pause(&self) -> Duration {
         match self {
             Self::Http(_) => Duration::ZERO,
@@ -146,12 +146,12 @@ impl Destination {
     }
 }
 
-/// Sends lines. If some are refused, it finds them by sending halves, and leaves them out.
+/// Sends lines. If the batch is rejected, bisects it to find and drop the offending lines.
 ///
 /// # Errors
 /// All lines must be sent again later, and some may come twice then.
 pub(super) async fn deliver(destination: &mut Destination, lines: &[LogLine]) -> Result<Rejections, Failure> {
-    /// The bounds for the search. What is refused after that is left out as a whole.
+    /// The request and time limits for bisecting. After that, a rejected batch is dropped whole.
     const BISECT_LIMITS: (u32, Duration) = (64, Duration::from_secs(60));
     let begun = Instant::now();
     let mut refusals = Rejections::default();
@@ -179,7 +179,7 @@ pub(super) async fn deliver(destination: &mut Destination, lines: &[LogLine]) ->
     Ok(refusals)
 }
 
-/// Returns the innermost cause of an error, which says most in the least words.
+/// Returns the root cause of an error, which is usually the most specific message.
 fn root_cause(error: &dyn Error) -> String {
     let mut cause = error;
     while let Some(source) = cause.source() {

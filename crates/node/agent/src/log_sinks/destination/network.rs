@@ -12,12 +12,12 @@ use rustix::thread::set_thread_res_uid;
 use tokio::runtime::{Builder, Handle};
 use tokio::task::JoinSet;
 
-/// The network rights with which a sink is contacted. Firewalls judge a socket by the user that created it.
+/// The network identity with which a sink is contacted. Firewall rules match a socket by the UID that created it.
 #[derive(Debug, Clone)]
 pub(in crate::log_sinks) enum Network {
     /// The agent's own, for the sinks of operators.
     Agent,
-    /// Those of a service that no rule of the mesh admits: sockets are created by a thread of an unprivileged user.
+    /// That of a service without mesh permissions: sockets are created on a thread with an unprivileged UID.
     Tenant(Handle),
 }
 

@@ -30,9 +30,9 @@ pub(in crate::log_sinks) struct SyslogSink {
 impl SyslogSink {
     /// The longest line in bytes. Many servers accept messages of 8 KiB.
     pub(super) const MAX_LINE_LENGTH: usize = 7 << 10;
-    /// The time for a connection with all its messages.
+    /// The timeout for a connection, including all of its messages.
     const CONNECTION_TIMEOUT: Duration = Duration::from_secs(30);
-    /// The time after which the machine of a UDP server has answered that nobody listens there.
+    /// The time to wait for an ICMP port unreachable error after sending over UDP.
     const ICMP_WAIT: Duration = Duration::from_millis(100);
 
     pub(super) async fn send(&self, lines: &[LogLine]) -> Result<(), Failure> {
@@ -63,7 +63,7 @@ impl SyslogSink {
         timeout(Self::CONNECTION_TIMEOUT, sent).await.unwrap_or_else(|_| Err(late()))
     }
 
-    /// Sends lines over a connection of their own. Syslog has no responses, but a server that closes its end after the sender's has read
+    /// Sends lines over a new connection. Syslog has no acknowledgements, but a server that closes after the sender's shutdown has read
     /// everything.
     async fn send_stream(&self, mut stream: impl AsyncRead + AsyncWrite + Unpin, lines: &[LogLine]) -> io::Result<()> {
         let mut text = String::new();
@@ -78,14 +78,14 @@ impl SyslogSink {
             match stream.read(&mut ignored).await {
                 Ok(0) => return Ok(()),
                 Ok(_) => {}
-                // Few servers end TLS before they close the connection.
+                // Few servers send a TLS `close_notify`.
                 Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Begins TLS on a connection.
+    /// Performs the TLS handshake.
     async fn secure(&self, stream: TcpStream) -> Result<TlsStream<TcpStream>, Failure> {
         let failed = |error: String| Failure::new(format!("{}: {error}", self.address));
         let mut config = ClientConfig::clone(&*verified(&self.authorities).map_err(|error| failed(error.to_string()))?);

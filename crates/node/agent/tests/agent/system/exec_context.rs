@@ -1,4 +1,4 @@
-//! Tests the surroundings that services declare for their programs, by what the programs see of them.
+//! Tests the execution context that services declare, as seen from inside their processes.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;

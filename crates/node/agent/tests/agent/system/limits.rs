@@ -22,7 +22,7 @@ async fn node_with_cgroups() -> Fixture {
     fixture
 }
 
-/// Returns the cgroups in the order of `web/0`.
+/// Returns the cgroups in the launch spec of `web/0`.
 fn groups(fixture: &Fixture) -> Vec<String> {
     let order = std::fs::read(fixture.replica_path("web/0", "run.json")).unwrap_or_default();
     let order: serde_json::Value = serde_json::from_slice(&order).unwrap_or_default();
