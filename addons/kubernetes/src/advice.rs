@@ -1,4 +1,4 @@
-//! Carries what an Icefield cluster foresees into Kubernetes: nodes that are likely to fail, and load that is to come.
+//! Syncs an Icefield cluster's predictions to Kubernetes: at-risk nodes and forecast load.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ const RESERVATION: &str = "icefield-reservation";
 /// Its priority. It is the lowest for which the cluster autoscaler still adds nodes.
 const PRIORITY: i32 = -10;
 
-/// The expectations of an Icefield cluster.
+/// Node risks and load forecasts from an Icefield cluster.
 #[derive(Debug, Clone, Default)]
 pub struct Advice {
     /// The level of risk (`raised` or `high`) of each node that it knows, or `None` if the node has none.
@@ -52,7 +52,7 @@ pub async fn sync(api: &Kubernetes, scope: &Scope, advice: &Advice) -> Result<Ve
     Ok(changes)
 }
 
-/// Returns a Deployment of pods that do nothing, take the room of a service's replicas, and give way to them.
+/// Returns a Deployment of low-priority pause pods that hold capacity until the service's replicas preempt them.
 fn placeholders(rollout: &Rollout, count: u32) -> Object {
     let ObjectId { namespace, name, .. } = rollout.live.id();
     let pod = &rollout.record.target.0["spec"]["template"]["spec"];

@@ -9,24 +9,24 @@ use serde_json::{Value, json};
 use crate::kinds::{KINDS, Kind};
 use crate::manifests::{Object, ObjectId};
 
-/// The name under which Icefield owns fields.
+/// The field manager name for server-side apply.
 pub(crate) const MANAGER: &str = "icefield";
-/// The most requests of one operation that are under way at a time.
+/// The maximum number of in-flight requests per operation.
 pub(crate) const MAX_CONCURRENCY: usize = 16;
-/// The longest time for one request, with the repetitions that a busy server asks for.
+/// The timeout of one request, including retries when the API server throttles it.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const PATH_ENCODE_SET: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.');
 
 /// The error of a request to Kubernetes.
 #[derive(Debug, thiserror::Error)]
 pub enum ApiError {
-    /// There is neither a kubeconfig nor a pod's own token.
+    /// Neither a kubeconfig nor an in-cluster service account token was found.
     #[error("no Kubernetes cluster is configured: {0}")]
     Config(String),
     /// The server has refused the request.
     #[error("{message}")]
     Refused {
-        /// The status of HTTP.
+        /// The HTTP status code.
         status: u16,
         /// The server's reason.
         message: String,
@@ -43,7 +43,7 @@ impl ApiError {
     }
 }
 
-/// Returns the message of the error that another one goes back to.
+/// Returns the message of the innermost source of an error.
 fn root_cause(mut error: &dyn std::error::Error) -> String {
     while let Some(source) = error.source() {
         error = source;
@@ -60,7 +60,7 @@ impl From<kube::Error> for ApiError {
     }
 }
 
-/// A connection to an API server, for objects as JSON.
+/// A Kubernetes API client that handles objects as untyped JSON.
 #[derive(Clone)]
 pub struct Kubernetes {
     pub(crate) client: kube::Client,
@@ -92,7 +92,7 @@ pub(crate) fn path(id: &ObjectId) -> Result<String, ApiError> {
 }
 
 impl Kubernetes {
-    /// Connects as kubectl does: by the kubeconfig, with `context` or its current one, or else as the pod that it runs in.
+    /// Connects like kubectl: with `context` or the kubeconfig's current context, falling back to the in-cluster config.
     pub async fn connect(context: Option<&str>) -> Result<Self, ApiError> {
         let options = KubeConfigOptions { context: context.map(str::to_owned), ..Default::default() };
         let config = match kube::Config::from_kubeconfig(&options).await {
@@ -130,7 +130,7 @@ impl Kubernetes {
         Ok(self.send(Method::GET, "/version", None).await?.text("/gitVersion").to_owned())
     }
 
-    /// Returns the server's time in seconds since 1970. Deadlines go by it, because a laptop's clock may be wrong.
+    /// Returns the API server's Unix time in seconds. Deadlines use it because the client's clock may be wrong.
     pub async fn now(&self) -> Result<i64, ApiError> {
         let mut request = Request::new(kube::client::Body::empty());
         *request.uri_mut() = http::Uri::from_static("/version");
@@ -169,7 +169,7 @@ impl Kubernetes {
                 Some(Value::Array(items)) => items,
                 _ => Vec::new(),
             };
-            // The items of a list do not say what they are.
+            // List items omit `kind` and `apiVersion`.
             objects.extend(items.into_iter().map(|item| {
                 let mut object = Object(item);
                 object.set(&["kind"], kind);
@@ -199,12 +199,12 @@ impl Kubernetes {
         }
     }
 
-    /// Applies an object on the server, and takes its fields from whoever had them. A `resourceVersion` in it must be current.
+    /// Server-side applies an object, forcing field conflicts. If it has a `resourceVersion`, that must be current.
     pub async fn apply(&self, object: &Object) -> Result<Object, ApiError> {
         self.apply_with(object, "").await
     }
 
-    /// Returns the object that [`Self::apply`] would make.
+    /// Returns the result of [`Self::apply`] without persisting it.
     pub(crate) async fn dry_run(&self, object: &Object) -> Result<Object, ApiError> {
         self.apply_with(object, "&dryRun=All").await
     }
@@ -214,7 +214,7 @@ impl Kubernetes {
         self.send(Method::PATCH, &path, Some(("application/apply-patch+yaml", &object.0))).await
     }
 
-    /// Creates an object, unless one has its name.
+    /// Creates an object. Fails if it already exists.
     pub(crate) async fn create(&self, object: &Object) -> Result<Object, ApiError> {
         let id = object.id();
         let path = format!("{}?fieldManager={MANAGER}-scheduler", collection(&id.kind, &id.namespace)?);
@@ -227,7 +227,7 @@ impl Kubernetes {
         self.send(Method::PATCH, &path, Some(("application/merge-patch+json", patch))).await
     }
 
-    /// Deletes an object with what it owns, unless it is gone or another one has taken its name.
+    /// Deletes an object and its dependents, with a UID precondition. Does nothing if it is gone or was recreated.
     pub(crate) async fn delete(&self, id: &ObjectId, uid: &str) -> Result<(), ApiError> {
         self.delete_with(id, uid, "Background").await
     }

@@ -1,4 +1,4 @@
-//! The grade of a node's clock as its label.
+//! Publishes a node's clock error bound as a label.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use tokio::time::Instant;
 use crate::manifests::{ObjectId, keys};
 use crate::{ApiError, Kubernetes};
 
-/// The time after which an unchanged label is written again, in case that somebody has removed it.
+/// The interval at which an unchanged label is rewritten, in case it was removed.
 const REFRESH: Duration = Duration::from_secs(60);
 
-/// Keeps the label of a node at the grades that `next_grade` returns, until `end`. Then it removes the label, because nobody
-/// vouches for it any more. A kubelet's credentials are enough for that.
+/// Keeps a node's label in sync with `next_grade` until `end`, then removes it so that it cannot go stale. Kubelet credentials are
+/// sufficient.
 ///
 /// # Errors
 /// The first or the last change has failed. Those between are logged, and tried again.

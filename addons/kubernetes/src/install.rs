@@ -16,7 +16,7 @@ pub const NAME: &str = "icefield-scheduler";
 /// The port of its webhook in its pods.
 pub const PORT: u16 = 8443;
 
-/// All that the Icefield scheduler may do in the whole cluster, as (kinds, verbs). It can read no Secret and no ConfigMap, and change no node.
+/// The scheduler's ClusterRole rules, as (kinds, verbs). It cannot read Secrets or ConfigMaps, or modify nodes.
 const CLUSTER_ROLE_RULES: [(&[&str], &[&str]); 4] = [
     (&["Pod"], &["list", "watch", "patch", "delete"]),
     (&["Node"], &["list", "watch"]),
@@ -24,7 +24,7 @@ const CLUSTER_ROLE_RULES: [(&[&str], &[&str]); 4] = [
     (&["Deployment"], &["list", "patch", "create", "delete"]),
 ];
 
-/// All that it may do with its own objects.
+/// The Role rules for its own objects.
 const ROLE_RULES: [(&[&str], &[&str]); 2] = [(&["Lease"], &["get", "patch"]), (&["Secret"], &["get"])];
 
 /// The place where the Icefield scheduler runs.

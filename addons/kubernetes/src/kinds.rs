@@ -1,6 +1,6 @@
 //! The kinds of objects that Icefield reads or writes.
 
-/// A kind of object, with its place in the API.
+/// A Kubernetes kind and its API path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Kind {
     pub(crate) name: &'static str,

@@ -12,7 +12,7 @@
 //! | [`rebalance`], [`advice`] | evictions; risks of nodes and reservations | the command line |
 //! | [`clock`] | the label with the grade of a node's clock | each node |
 //!
-//! # Words
+//! # Terms
 //!
 //! - **scheduler**: the controller that has the placement engine choose the nodes of pods in a Kubernetes cluster.
 //!

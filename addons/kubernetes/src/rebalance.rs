@@ -1,4 +1,4 @@
-//! Moves pods by evictions, which Kubernetes grants only within their disruption budgets.
+//! Moves pods through the Eviction API, which respects PodDisruptionBudgets.
 
 use std::time::Duration;
 
@@ -38,7 +38,7 @@ pub async fn execute(api: &Kubernetes, Move { pod, to, .. }: &Move) -> Result<()
         .await;
     }
     match result {
-        // It has gone by itself since the search.
+        // The pod disappeared after the plan was computed.
         Err(error) if error.is(404) || error.is(409) => return Ok(()),
         result => result?,
     }

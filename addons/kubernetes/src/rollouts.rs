@@ -1,7 +1,7 @@
-//! Takes the steps of rollouts, and reads their status.
+//! Drives rollouts and reads their status.
 //!
-//! The Icefield scheduler and any number of commands may do this at the same time. Each write names the version that it is based on, so a
-//! process with an old view changes nothing.
+//! The scheduler and any number of CLI commands may do this concurrently. Every write is conditional on `resourceVersion`, so a process
+//! with a stale view changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,12 +14,12 @@ use crate::manifests::rollout::{Observed, Phase, Record, ReplicaCounts, revision
 use crate::manifests::{Object, ObjectId, keys};
 use crate::{ApiError, Kubernetes};
 
-/// The workloads to look at.
+/// A filter for workloads.
 #[derive(Debug, Clone, Default)]
 pub struct Scope {
     /// The first namespace of their declaration; `None` for all declarations.
     pub stack: Option<String>,
-    /// The namespaces to look in if the user may not look in all.
+    /// The namespaces to fall back to if the user cannot list cluster-wide.
     pub namespaces: Vec<String>,
 }
 
@@ -140,14 +140,14 @@ impl Rollout {
             may_start,
         });
         if record.reason != self.record.reason && !record.reason.is_empty() {
-            // The pods that know why are about to be deleted.
+            // Diagnose now, because the failing pods are about to be deleted.
             let diagnose = self.diagnose(api).await.unwrap_or_default();
             record.reason += &diagnose.map(|diagnose| format!(": {diagnose}")).unwrap_or_default();
         }
         if record != self.record {
             api.apply(&record.main(Some(&self.live))).await?;
         }
-        // The Service comes before the pods on trial, which must get no requests before their time.
+        // Update the Service before creating the candidate pods, so that they get no traffic early.
         if let Some(service) = self.service.as_ref()
             && self.pin() != record.pin.as_deref()
         {
@@ -160,7 +160,7 @@ impl Rollout {
             (Some(desired), None) => api.create(&desired).await.map(drop),
             (Some(desired), Some(next)) if revision_of(&desired) == revision_of(next) => Ok(()),
             (_, Some(next)) if next.text("/metadata/deletionTimestamp").is_empty() => {
-                // In the foreground, so that it exists for as long as its pods do.
+                // Foreground deletion keeps the Deployment visible until its pods are gone.
                 api.delete_with(&next.id(), next.text("/metadata/uid"), "Foreground").await
             }
             _ => Ok(()),
@@ -184,7 +184,7 @@ impl Rollout {
         Ok(diagnose.map(|text| text.split_whitespace().collect::<Vec<_>>().join(" ").chars().take(300).collect()))
     }
 
-    /// Changes the record as a person asks. Returns false if `change` does, and then writes nothing.
+    /// Applies an operator's action to the record. If `change` returns false, writes nothing and returns false.
     pub async fn change(&self, api: &Kubernetes, change: impl Fn(&mut Record, i64) -> bool) -> Result<bool, ApiError> {
         const ATTEMPTS: usize = 20;
         let now = api.now().await?;

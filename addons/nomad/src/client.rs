@@ -12,7 +12,7 @@ use serde_json::Value;
 /// The largest answer, in bytes.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
-/// A connection to Nomad's HTTP API, by the variables that its own command line reads.
+/// A Nomad HTTP API client, configured by the same environment variables as the Nomad CLI.
 pub(super) struct Nomad {
     http: reqwest::Client,
     pub(super) url: String,
@@ -35,7 +35,7 @@ impl Nomad {
         };
         let ca_certificates = std::fs::read_to_string(&path).map_err(|error| failed(&error))?;
         let tls = icefield_cache::public_config(&ca_certificates).map_err(|error| failed(&error))?;
-        // A redirect would take the token along.
+        // Following a redirect would leak the ACL token.
         let http = reqwest::Client::builder()
             .use_preconfigured_tls(rustls::ClientConfig::clone(&tls))
             .redirect(reqwest::redirect::Policy::none());

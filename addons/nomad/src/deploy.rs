@@ -25,7 +25,7 @@ fn text(value: &Value) -> &str {
 /// The plan for one job.
 struct PlannedJob<'a> {
     declared: &'a DeclaredJob,
-    /// The index that the job must still have when it is registered; `None` if it does not change.
+    /// The modify index for check-and-set registration; `None` if the job is unchanged.
     check_index: Option<u64>,
     is_new: bool,
     /// The reasons why allocations would not be placed.
@@ -68,7 +68,7 @@ async fn own_jobs(nomad: &Nomad) -> Result<Vec<Value>, CommandError> {
     Ok(jobs)
 }
 
-/// Shows the changes that a spec makes, and makes them if that is the intent.
+/// Prints the plan for a spec and, for `apply`, applies it.
 pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result<u8, CommandError> {
     let DeployTask { on, take_over, allow_unplaced, intent, .. } = *task;
     let nomad = Nomad::connect(on)?;

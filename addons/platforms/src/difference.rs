@@ -11,7 +11,7 @@ pub struct Difference {
     pub effect: String,
 }
 
-/// The error for a spec with settings that a platform cannot do without.
+/// The error for a spec with settings that the platform can neither support nor safely ignore.
 #[derive(Debug, thiserror::Error)]
 #[error("{}", summary(.0).join("\n"))]
 pub struct Rejected(pub Vec<Difference>);

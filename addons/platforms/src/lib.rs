@@ -1,9 +1,9 @@
 //! The library that the Kubernetes and Nomad add-ons share, to compile a spec for their platforms.
 //!
-//! Each setting of a spec has one of three fates. It is translated; or it is reported as a [`Difference`]; or the spec is
-//! refused, because the program could not run or would be less protected than declared. Equal input gives equal output.
+//! Each setting is either translated, reported as a [`Difference`], or rejected because the workload could not run or would be less secure
+//! than declared. Compilation is deterministic.
 //!
-//! # Words
+//! # Terms
 //!
 //! - **difference**: a setting that another platform has no exact counterpart for.
 

@@ -17,7 +17,7 @@ pub struct PackageFile {
     pub path: String,
     /// The content.
     pub bytes: Vec<u8>,
-    /// True if it is a program.
+    /// True if the file is executable.
     pub is_executable: bool,
 }
 
@@ -25,7 +25,7 @@ pub struct PackageFile {
 pub type PackageFiles = BTreeMap<StorePath, Vec<PackageFile>>;
 
 impl PackageFile {
-    /// The most bytes of one package. A ConfigMap holds 1 MiB, and its names count too.
+    /// The maximum size of a package. A ConfigMap holds 1 MiB, including its keys.
     pub const MAX_TOTAL: u64 = 900 << 10;
 }
 
@@ -67,8 +67,8 @@ pub fn workloads(spec: &Spec) -> impl Iterator<Item = Workload<'_>> {
     }))
 }
 
-/// Returns the numbers that a program with a network of its own listens on. That of a dynamic port follows from its name, so
-/// that declaring another port changes none of the others.
+/// Returns the ports to listen on in a private network namespace. Dynamic ports are derived from their names, so adding a port does not
+/// renumber the others.
 pub fn listening_ports(unit: &Unit) -> BTreeMap<Name, u16> {
     let published = |name| match &unit.run {
         Run::Container(container) => container.publish.get(name).copied(),
@@ -108,7 +108,7 @@ pub struct Directories {
 pub struct Variables {
     /// The values, in which the platform may still have to replace references.
     pub values: BTreeMap<String, String>,
-    /// The function that keeps the platform from seeing references in a text.
+    /// Escapes a string against the platform's variable interpolation.
     escape: fn(&str) -> String,
     /// The unit's own variables, not yet escaped.
     declared: BTreeMap<String, Vec<Segment>>,
@@ -117,12 +117,12 @@ pub struct Variables {
 #[derive(Clone)]
 enum Segment {
     Literal(String),
-    /// A text in the notation of the platform.
+    /// A string in the platform's interpolation syntax.
     Native(String),
 }
 
 impl Variables {
-    /// Starts with values in the notation of the platform. `escape` keeps the platform from seeing references in a text.
+    /// Starts from values in the platform's syntax. `escape` protects literals from interpolation.
     pub fn new(values: BTreeMap<String, String>, escape: fn(&str) -> String) -> Self {
         Self { values, escape, declared: BTreeMap::new() }
     }
@@ -263,7 +263,7 @@ impl Workload<'_> {
     }
 }
 
-/// Renders a template once for all replicas. Refuses it unless two replicas that differ as much as they can get the same text.
+/// Renders a template once for all replicas. Rejects it if two maximally different replicas would get different output.
 pub fn render_for_all(path: &str, text: &str, data: [&TemplateData; 2], findings: &mut Findings) -> String {
     let references = icefield_template::references(text).unwrap_or_default();
     let reason = match data.map(|data| icefield_template::render(text, data)) {
@@ -278,7 +278,7 @@ pub fn render_for_all(path: &str, text: &str, data: [&TemplateData; 2], findings
     String::new()
 }
 
-/// Returns the closure that all replicas run, with the name of its CPU in Go, which both platforms use.
+/// Returns the closure that all replicas run, with its architecture as `GOARCH`, which both platforms use.
 pub fn closure<'r>(run: &'r Run, findings: &mut Findings) -> Option<(&'static str, &'r StorePath)> {
     let closures = run.closures()?;
     let Some((system, path)) = closures.get_key_value(Machine::DEFAULT_SYSTEM).or(closures.iter().next()) else {
@@ -289,7 +289,7 @@ pub fn closure<'r>(run: &'r Run, findings: &mut Findings) -> Option<(&'static st
     Some((if system.starts_with("aarch64") { "arm64" } else { "amd64" }, path))
 }
 
-/// Reports the settings of the whole spec that only Icefield's own servers and agents carry out.
+/// Reports cluster-wide settings that only Icefield's servers and agents implement.
 pub fn report_unsupported_features(spec: &Spec, findings: &mut Findings) {
     // Without `..`, so that a new setting does not compile until it has a place here.
     let Spec {
@@ -344,7 +344,7 @@ pub fn report_common(workload: &Workload<'_>, findings: &mut Findings) {
     }
 }
 
-/// Writes a schedule with plain numbers, because programs differ in the ranges and names that they understand.
+/// Formats a schedule with plain numbers, because cron implementations disagree on ranges and names.
 pub fn plain_cron(schedule: &icefield_spec::Schedule) -> String {
     let Ok(fields) = schedule.timetable().map(|timetable| timetable.fields()) else { return schedule.cron.clone() };
     let field = |values: Vec<u16>| match values.as_slice() {

@@ -128,7 +128,7 @@ impl<'a> Checkpoints<'a> {
         connection.map(|()| warn(written) && self.is_intact(part))
     }
 
-    /// Creates a file in one step. `content` always runs to its end, because other replicas wait for what it sends or reads.
+    /// Writes a file atomically. `content` always runs to completion, because other replicas block on its transfers.
     fn write(&self, part: Part, content: impl FnOnce(&mut dyn Write) -> io::Result<()>) -> io::Result<()> {
         let draft = self.directory.join("draft");
         let mut file = DeferredErrorFile(fs::create_dir_all(self.directory).and_then(|()| File::create(&draft)));
@@ -208,7 +208,7 @@ fn warn(written: io::Result<()>) -> bool {
     written.inspect_err(|error| tracing::warn!(%error, "cannot write checkpoint")).is_ok()
 }
 
-/// A file that takes all bytes even after its first error, which it keeps.
+/// A writer that defers its first error and discards later writes.
 struct DeferredErrorFile(io::Result<File>);
 
 impl Write for DeferredErrorFile {

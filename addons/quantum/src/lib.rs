@@ -14,9 +14,9 @@
 //!
 //! [`Qaoa`] uses the same library as a solver for `icefield cluster rebalance`.
 //!
-//! # Words
+//! # Terms
 //!
-//! - **run**: one simulation of a quantum circuit: a gang in a declaration of its own. Each replica holds a *shard* of the state vector.
+//! - **run**: one simulation of a quantum circuit: a gang in its own stack. Each replica holds a *shard* of the state vector.
 //!
 //! # Invariants
 //!

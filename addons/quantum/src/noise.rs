@@ -3,7 +3,7 @@ use std::str::FromStr;
 use prism_q::{GateFilter, NoiseBuilder, NoiseChannel};
 use serde::{Deserialize, Serialize};
 
-/// The errors of a device, written like `depolarizing=0.01,readout=0.02`. Each is a probability.
+/// A noise model, written like `depolarizing=0.01,readout=0.02`. Each value is a probability.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 pub struct Noise {
     /// A random X, Y or Z on each qubit of a gate, after the gate.

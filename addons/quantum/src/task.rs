@@ -97,7 +97,7 @@ pub struct Task {
     pub(crate) method: Method,
 }
 
-/// The reason why settings do not suit a program.
+/// The reason why settings are incompatible with a program.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidTask {
     /// The program has no single final state.

@@ -76,7 +76,7 @@ fn scope(on: &OnArgs) -> Scope {
     Scope { stack: namespace.clone(), namespaces: namespace.into_iter().collect() }
 }
 
-/// Shows the changes that a spec makes, and makes them if that is the intent.
+/// Prints the plan for a spec and, for `apply`, applies it.
 pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result<u8, CommandError> {
     let DeployTask { on, intent, .. } = *task;
     let api = connect(on).await?;
@@ -88,7 +88,7 @@ pub(crate) async fn deploy(task: &DeployTask<'_>, loaded: &LoadedSpec) -> Result
             plan.changes.iter().map(|(id, action)| json!({ "object": id, "action": action })).collect();
         output::json(&json!({ "schema": 1, "changes": changes, "differences": summary(&plan.differences) }))?;
     } else {
-        // They were shown when the objects were made, and would hide the response.
+        // The warnings were shown by the original apply, and would bury "No changes".
         if !plan.changes.is_empty() || matches!(intent, Intent::Plan { .. }) {
             report(&plan.differences);
         }
@@ -183,8 +183,7 @@ fn changes(plan: &Plan) -> String {
     )
 }
 
-/// Takes the steps of rollouts until the workloads in `revisions` have those, or are back if `is_undo`. Without a `limit`, it
-/// takes the first steps only.
+/// Drives rollouts until the workloads reach `revisions`, or have rolled back if `is_undo`. Without a `limit`, only starts them.
 async fn follow_rollouts(
     api: &Kubernetes,
     scope: &Scope,
@@ -214,7 +213,7 @@ async fn follow_rollouts(
     result
 }
 
-/// Returns the rollouts of a service, which must be of one declaration.
+/// Returns the rollouts of a service. Fails if it exists in several stacks.
 fn named(mut all: Vec<Rollout>, service: &ServiceName) -> Result<Rollout, CommandError> {
     let (mut own, others): (Vec<_>, Vec<_>) =
         all.drain(..).partition(|rollout| rollout.record.policy.service == *service);

@@ -78,7 +78,7 @@ async fn connect(on: &OnArgs) -> Result<Kubernetes, CommandError> {
     Ok(Kubernetes::connect(on.context.as_deref()).await?)
 }
 
-/// Returns the error for a service that several declarations have.
+/// Returns the error for a service that exists in several stacks.
 fn ambiguous(service: &str, stacks: &[&str]) -> CommandError {
     CommandError::new(format!("{service} is in several namespaces: {}", stacks.join(", ")))
         .hint("select one with --namespace NAME")

@@ -21,7 +21,7 @@ pub(crate) async fn explain(
     json: bool,
 ) -> Result<u8, CommandError> {
     let snapshot = Snapshot::read(&connect(on).await?).await?;
-    // `batch/worker` is in the namespace batch, or in the one that a declaration has for it.
+    // `batch/worker` is in the namespace `batch`, or in the namespace that a stack maps it to.
     let fits = |namespace: &&str| match (on.namespace.as_ref().map(|own| own.as_str()), service.namespace()) {
         (Some(first), Some(own)) => *namespace == format!("{first}-{own}"),
         (Some(first), None) => *namespace == first,
@@ -29,7 +29,7 @@ pub(crate) async fn explain(
         (None, None) => true,
     };
     let mut namespaces: Vec<&str> = snapshot.namespaces_with(service.name()).into_iter().filter(fits).collect();
-    // kubectl shows the names of pods, so those are taken too.
+    // Pod names are accepted too, since that is what kubectl shows.
     let is_named = |pod: &PodFacts| pod.id.name == service.name() && fits(&pod.id.namespace.as_str());
     let named: Vec<_> = snapshot.pods.iter().filter(|pod| namespaces.is_empty() && is_named(pod)).collect();
     namespaces.extend(named.iter().map(|pod| pod.id.namespace.as_str()));

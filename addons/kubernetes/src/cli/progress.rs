@@ -1,4 +1,4 @@
-//! Rollouts on Kubernetes in the words of Icefield's own.
+//! Presents Kubernetes rollouts in the same form as native ones.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ use crate::manifests::rollout::{Phase, ReplicaCounts, revision_of};
 use crate::rollouts::Rollout;
 use crate::{ApiError, Kubernetes};
 
-/// The most workloads whose pods are asked for their trouble at one time. No more lines are shown.
+/// The maximum number of workloads whose pods are diagnosed at once. The display has no more lines than this.
 const MAX_DIAGNOSED: usize = 12;
 
 /// The status of one workload.
@@ -27,7 +27,7 @@ pub(super) struct WorkloadRow {
     desired: u32,
     revision: String,
     rollout: RolloutState,
-    /// The cause of its wait or its failure; empty if it is as declared.
+    /// The reason it is waiting or has failed; empty if it is up to date.
     note: String,
 }
 
@@ -64,7 +64,7 @@ pub(super) async fn rows(api: &Kubernetes, shown: &[Rollout], all: &[Rollout]) -
     rows
 }
 
-/// Says what a rollout waits for, and returns true with it if that is pods.
+/// Describes what a rollout is waiting for. The flag is true if it is waiting for pods.
 fn note(rollout: &Rollout, counts: &ReplicaCounts, all: &[Rollout]) -> (String, bool) {
     let record = &rollout.record;
     let target = revision_of(&rollout.record.target);

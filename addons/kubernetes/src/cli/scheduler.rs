@@ -12,8 +12,8 @@ use crate::{Kubernetes, controller};
 
 /// Schedules the pods of a Kubernetes cluster with Icefield
 ///
-/// The Icefield scheduler is a controller. It chooses the nodes of new pods, and the scheduler of Kubernetes checks and binds them. It also
-/// takes the steps of canary and blue/green updates. While it is away, pods are scheduled as usual.
+/// The Icefield scheduler is a controller that picks nodes for new pods; kube-scheduler still validates and binds them. It also drives
+/// canary and blue/green rollouts. While it is down, pods are scheduled as usual.
 #[derive(Debug, Args)]
 pub(crate) struct SchedulerArgs {
     /// The kubeconfig context [default: the current one]
@@ -25,7 +25,7 @@ pub(crate) struct SchedulerArgs {
 
 #[derive(Debug, Subcommand)]
 enum SchedulerCommand {
-    /// Makes the Icefield scheduler's objects: two pods, their permissions and a webhook
+    /// Installs the scheduler: two pods, their RBAC rules and an admission webhook
     Install {
         /// An image whose entry point is icefield-kubernetes
         #[arg(long, required_unless_present = "address", conflicts_with = "address")]
@@ -37,7 +37,7 @@ enum SchedulerCommand {
         #[arg(long)]
         print: bool,
     },
-    /// Removes the Icefield scheduler, and frees the pods that wait for it
+    /// Uninstalls the scheduler and removes its scheduling gate from pending pods
     Uninstall,
     /// Runs one controller instance in the foreground
     Run {
@@ -47,7 +47,7 @@ enum SchedulerCommand {
     },
     /// Keeps a node label up to date with this machine's clock grade
     ///
-    /// Run it on each node with chrony. Pods that require a clock go only to nodes whose label is good enough.
+    /// Run it on each node with chrony. Pods with a clock requirement are only scheduled on nodes whose label meets it.
     Clock {
         /// The name of this machine's node
         #[arg(long, value_name = "NAME")]

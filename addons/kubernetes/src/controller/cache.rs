@@ -14,10 +14,10 @@ use super::Metrics;
 use crate::Kubernetes;
 use crate::model::{NodeFacts, PodFacts, Snapshot};
 
-/// The time for which the destination of an evicted pod waits for its replacement.
+/// The TTL of an evicted pod's target node while its replacement has not appeared.
 const REPLACEMENT_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// The facts about the objects of one kind, by UID.
+/// The cached objects of one kind, by UID.
 struct Store<T> {
     /// `None` until the first list is complete.
     known: Option<HashMap<String, Arc<T>>>,
@@ -64,7 +64,7 @@ struct Contents {
 #[derive(Default)]
 pub(super) struct Cache {
     contents: Mutex<Contents>,
-    /// Notified when a pod has got a gate.
+    /// Notified when a gated pod appears.
     pub(super) gated: Notify,
 }
 
@@ -79,7 +79,7 @@ impl Cache {
             tracing::warn!("watch failed: {error}");
             metrics.errors.inc();
         };
-        // A watch that has ended unnoticed is opened again after a minute.
+        // Reopen watches every minute, in case the connection died silently.
         let config = watcher::Config::default().timeout(60);
         let nodes = watcher::watcher(kube::Api::<Node>::all(api.client.clone()), config.clone()).default_backoff();
         let config = config.fields("status.phase!=Succeeded,status.phase!=Failed");
@@ -136,7 +136,7 @@ impl Cache {
         has_work.then(|| Snapshot { nodes: nodes.values().cloned().collect(), pods: pods.values().cloned().collect() })
     }
 
-    /// Records a lifted gate before the watch reports it, so that the next decision does not give the same room away again.
+    /// Records a decision before the watch reports it, so that the next round does not allocate the same capacity twice.
     pub(super) fn assume(&self, uid: &str, chosen: Option<String>) {
         if let Some(pod) = self.lock().pods.known.as_mut().and_then(|pods| pods.get_mut(uid)).filter(|pod| pod.is_gated)
         {

@@ -1,12 +1,11 @@
-//! The Icefield scheduler: a controller that has Icefield's engine place the pods of a Kubernetes cluster, and that takes the steps of
-//! rollouts.
+//! The Icefield scheduler: a Kubernetes controller that places pods with Icefield's engine and drives rollouts.
 //!
 //! 1. The webhook gives a new pod a scheduling gate (KEP-3521), but only while some instance leads.
 //! 2. The leader places all gated pods together. One update narrows each pod's node affinity and lifts its gate (KEP-3838).
 //! 3. kube-scheduler checks the fit, and binds the pod.
 //!
-//! No pod waits for long because of the Icefield scheduler. If the leader dies, another instance takes its Lease. If the leader hangs, any
-//! instance lifts gates that are too old. If kube-scheduler refuses the chosen node, the pod is replaced by one without a choice.
+//! The scheduler fails open. If the leader dies, another instance acquires the Lease. If the leader hangs, any instance removes overdue
+//! gates. If kube-scheduler rejects the chosen node, the pod is recreated and scheduled normally.
 
 mod cache;
 mod election;
@@ -30,7 +29,7 @@ use crate::{ApiError, Kubernetes, rollouts};
 
 /// The label of pods with the gate, by which they can be found without a watch.
 const GATED: &str = "icefield.dev/gated";
-/// The time after which any instance lifts a gate, in seconds.
+/// The age in seconds after which any instance removes a scheduling gate.
 const MAX_GATE_WAIT: i64 = 30;
 
 /// The state that the tasks of an instance share.
@@ -39,7 +38,7 @@ struct Bridge {
     cache: Cache,
     election: Election,
     metrics: Metrics,
-    /// The errors of the last steps of rollouts, which are not logged again.
+    /// The most recent rollout errors, kept to avoid logging duplicates.
     rollout_errors: Mutex<BTreeSet<String>>,
 }
 
@@ -83,7 +82,7 @@ pub async fn run(
 }
 
 impl Bridge {
-    /// Runs a task for ever. After each failure in a row, the pause doubles, up to 16 times its length.
+    /// Runs a task in a loop. Consecutive failures back off exponentially, up to 16 times the interval.
     async fn repeat(&self, pause: Duration, task: impl AsyncFn() -> Result<(), ApiError>) {
         let mut failures = 0;
         loop {
@@ -92,7 +91,7 @@ impl Bridge {
         }
     }
 
-    /// Logs and counts an error. Returns the number of failures in a row with it.
+    /// Logs and counts an error. Returns the new number of consecutive failures.
     fn report(&self, error: &ApiError, failures: u32) -> u32 {
         tracing::warn!("{error}");
         self.metrics.errors.inc();

@@ -1,4 +1,4 @@
-//! Lifts the gates of pods.
+//! Assigns nodes to gated pods and removes their scheduling gates.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,19 +14,19 @@ use crate::manifests::{ObjectId, keys};
 use crate::model::{CHOSEN_NODE, Decision, PodFacts, REASON, Snapshot};
 use crate::{ApiError, Kubernetes};
 
-/// The time for which pods are collected, so that those of one rollout are placed together.
+/// The batching window, so that the pods of one rollout are placed together.
 const BATCH: Duration = Duration::from_millis(25);
-/// The time for which a pod waits for one that it must be near.
+/// The time a pod waits for the target of its pod affinity to appear.
 const AFFINITY_TIMEOUT: Duration = Duration::from_secs(3);
-/// The time for which kube-scheduler may refuse the chosen node. Room may be about to become free.
+/// The grace period during which kube-scheduler may reject the chosen node, since capacity may be about to free up.
 const SCHEDULING_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time for which the pods of a controller get no node after such a refusal.
+/// After such a rejection, the controller's pods are delegated to kube-scheduler for this long.
 const DELEGATION_PERIOD: Duration = Duration::from_secs(300);
 
-/// The times that the leader remembers between its rounds.
+/// Timestamps that the leader keeps between scheduling rounds.
 #[derive(Default)]
 struct Timers {
-    /// The first time at which a gated pod lacked its partner, by UID.
+    /// The time each gated pod started waiting for its affinity target, by UID.
     waiting: HashMap<String, Instant>,
     /// The first time at which kube-scheduler refused a pod's node, by UID.
     refused: HashMap<String, Instant>,
@@ -35,7 +35,7 @@ struct Timers {
 }
 
 impl Bridge {
-    /// Places pods for ever, while this instance leads.
+    /// Runs the scheduling loop, which only acts while this instance is the leader.
     pub(super) async fn place(&self) {
         let mut timers = Timers::default();
         let mut failures = 0;
@@ -138,7 +138,7 @@ impl Bridge {
     }
 }
 
-/// Returns the node affinity that leads a pod to a node. For a pod that nobody would replace, it is only a preference.
+/// Returns the node affinity that steers a pod to a node. It is only a preference if no controller would recreate the pod.
 fn narrowed(pod: &PodFacts, node: &str) -> Value {
     let own = json!(pod.node_affinity.clone().unwrap_or_default());
     let fields = json!([{ "key": "metadata.name", "operator": "In", "values": [node] }]);
@@ -152,12 +152,12 @@ fn narrowed(pod: &PodFacts, node: &str) -> Value {
     json!({ "requiredDuringSchedulingIgnoredDuringExecution": { "nodeSelectorTerms": [term] } })
 }
 
-/// True if a policy of the cluster or a limit of the pod forbids a change.
+/// True if an admission policy or a size limit rejected the update.
 fn is_rejection(error: &ApiError) -> bool {
     error.is(400) || error.is(403) || error.is(422)
 }
 
-/// Lifts the gate of a pod without choosing a node. The reason is left out if the pod has no room for another annotation.
+/// Removes a pod's gate without choosing a node. Omits the reason if the pod is at its annotation size limit.
 async fn delegate_to_kube_scheduler(api: &Kubernetes, pod: (&ObjectId, &str), reason: &str) -> Result<(), ApiError> {
     match remove_gate(api, pod, json!({ CHOSEN_NODE: null, REASON: reason }), None).await {
         Err(error) if is_rejection(&error) => remove_gate(api, pod, json!({ CHOSEN_NODE: null, REASON: null }), None).await,

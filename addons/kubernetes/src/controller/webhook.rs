@@ -24,7 +24,7 @@ use crate::{ApiError, Kubernetes};
 /// The largest request in bytes. A pod that is larger gets no gate.
 const MAX_REVIEW: usize = 512 << 10;
 
-/// Reads the certificate that the installation has made.
+/// Loads the webhook certificate generated at install time.
 pub(super) async fn tls(api: &Kubernetes) -> Result<Arc<ServerConfig>, ApiError> {
     let secret = api.get(&ObjectId::new("Secret", NAMESPACE, NAME)).await?;
     let config = secret.and_then(|secret| {
@@ -44,7 +44,7 @@ impl Host for Routes {
     type Body = axum::body::Body;
 
     fn accept(&self, client: NewClient) -> Option<impl HttpService<Self::Body> + use<>> {
-        // Answers change nothing and are no secret. Counting by address keeps one pod from taking the API server's slots.
+        // Responses have no side effects or secrets. Per-address accounting stops one pod from starving the API server of connections.
         client.slot.authenticate(Some(&client.address.to_string())).ok()?;
         Some(TowerToHyperService::new(self.0.clone()))
     }

@@ -4,10 +4,10 @@ use serde_json::Value;
 
 use crate::manifests::{Object, keys};
 
-/// The fields that change without anybody declaring it.
+/// Server-managed fields, which diffs ignore.
 const IGNORED: [&str; 5] = ["status", "managedFields", "resourceVersion", "generation", keys::ROLLOUT];
 
-/// Returns the paths of the fields in which two objects differ. They have no values, which may be secret.
+/// Returns the paths of the fields in which two objects differ. Values are omitted because they may be secret.
 pub(super) fn changed_fields(old: &Object, new: &Object) -> Vec<String> {
     let mut fields = BTreeSet::new();
     compare(&old.0, &new.0, &[], &mut fields);

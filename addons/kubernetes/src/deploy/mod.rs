@@ -1,7 +1,7 @@
 //! Plans and applies the objects of a spec.
 //!
-//! Before anything is written, the server tries out every object. Only what has the label of this declaration, was applied by
-//! Icefield and is owned by no controller is ever pruned, and nothing that holds data.
+//! Every object passes a server-side dry run before anything is written. An object is only pruned if it has this stack's label, was applied
+//! by Icefield, has no owning controller and holds no data.
 
 mod compare;
 mod prune;
@@ -27,19 +27,19 @@ pub enum DeployError {
     /// A request has failed.
     #[error(transparent)]
     Api(#[from] ApiError),
-    /// The server does not take an object.
+    /// The API server rejected an object.
     #[error("{0}: {1}")]
     Object(ObjectId, ApiError),
-    /// An object of this name belongs to somebody else.
+    /// An object of this name exists and is not managed by this stack.
     #[error("{0} already exists and is not part of this stack")]
     Foreign(ObjectId),
-    /// Somebody else's Deployment has the name of that for pods on trial.
+    /// An unmanaged Deployment has the name needed for the candidate pods.
     #[error("{0} already exists, but its name is needed for canary or blue/green replicas")]
     Taken(ObjectId),
-    /// A strict mesh would shut out pods that run already.
+    /// Strict mTLS would block running pods that have no sidecar.
     #[error("{0} runs without an Istio sidecar, so strict mTLS would block it until its rollout completes")]
     Unmeshed(ObjectId),
-    /// Secrets neither exist nor have a value, as (namespace, name).
+    /// These Secrets do not exist and no value was provided, as (namespace, name).
     #[error("secrets are missing")]
     Secrets(Vec<(String, Name)>),
     /// The cluster lacks a kind that the mesh needs.
@@ -54,9 +54,9 @@ pub enum DeployError {
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Action {
-    /// It is made.
+    /// The object is created.
     Create,
-    /// These fields get other values.
+    /// These fields are updated.
     Update(Vec<String>),
     /// It is deleted.
     Delete,
@@ -64,7 +64,7 @@ pub enum Action {
     DeleteLater,
 }
 
-/// The changes that lead to a spec.
+/// The changes needed to apply a spec.
 #[derive(Debug)]
 pub struct Plan {
     /// The objects that change.
@@ -73,7 +73,7 @@ pub struct Plan {
     pub differences: Vec<Difference>,
     /// The revision of each workload.
     pub revisions: BTreeMap<ObjectId, String>,
-    /// The namespaces of the declaration.
+    /// The stack's namespaces.
     pub namespaces: Vec<String>,
     /// The objects to apply. Each wave needs those before it.
     waves: BTreeMap<usize, Vec<Object>>,
@@ -91,7 +91,7 @@ pub struct Request {
     pub options: Options,
     /// The values of those secrets that are to be set.
     pub secrets: BTreeMap<Name, Vec<u8>>,
-    /// True if objects of others become part of the declaration.
+    /// True to adopt existing unmanaged objects into the stack.
     pub take_over: bool,
 }
 
@@ -103,7 +103,7 @@ pub async fn plan(api: &Kubernetes, spec: &ResolvedSpec, mut request: Request) -
     let now = api.now().await?;
     let mut objects: Vec<Object> = objects.into_values().flatten().chain(secrets).collect();
     for object in objects.extract_if(.., |object| !kinds.contains(object.text("/kind"))) {
-        // Without a route there is no way in, but without a policy there would be no protection.
+        // Skipping a route fails closed, but skipping a policy would fail open.
         if object.text("/apiVersion").contains("istio.io") || object.text("/spec/gatewayClassName") == "istio-waypoint"
         {
             return Err(DeployError::Missing(object.id().kind));
@@ -181,7 +181,7 @@ async fn compare(
 ) -> Result<Comparison, DeployError> {
     let id = object.id();
     let live = match api.get(&id).await {
-        // Somebody who may work only within a namespace cannot make it anyway.
+        // A user with only namespaced permissions could not create it anyway.
         Err(error) if error.is(403) && id.kind == "Namespace" => return Ok(Comparison::default()),
         live => live.map_err(|error| DeployError::Object(id.clone(), error))?,
     };
@@ -217,7 +217,7 @@ async fn compare(
     }
     tried.forget_version();
     let result = match api.dry_run(&tried).await {
-        // Its namespace does not exist yet. Every cluster has this one, in which at least its form can be checked.
+        // The namespace does not exist yet. Dry-run in one that every cluster has, to at least validate the schema.
         Err(error) if error.is(404) => {
             tried.set(&["metadata", "namespace"], "default");
             tried.set(&["metadata", "name"], format!("{}-0", id.name));
@@ -243,7 +243,7 @@ async fn compare(
     Ok(Comparison { action, record, joins_mesh })
 }
 
-/// Returns an object that keeps the revision which a Service selects. Applying a selector replaces all of it.
+/// Preserves the revision that a live Service selects, because server-side apply replaces selectors atomically.
 fn with_pin(object: &Object, live: Option<&Object>, policies: &BTreeMap<ObjectId, Policy>) -> Object {
     let has_deployment = policies.contains_key(&ObjectId { kind: "Deployment".into(), ..object.id() });
     let mut object = object.clone();

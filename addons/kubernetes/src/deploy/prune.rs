@@ -19,14 +19,14 @@ impl Plan {
     ) -> Result<(), ApiError> {
         let namespaces = &self.namespaces;
         let lists = KINDS.iter().filter(|kind| kind.is_pruned && kinds.contains(kind.name)).map(|kind| async move {
-            // What this user may not even see, this user has not made.
+            // A user cannot have created objects that they may not list.
             api.list_visible(kind.name, namespaces, selector)
                 .await
                 .or_else(|error| if error.is(403) { Ok(Vec::new()) } else { Err(error) })
         });
         let mut unwanted = futures_util::future::try_join_all(lists).await?.concat();
         unwanted.retain(|live| {
-            // Controllers and people copy labels, but not the record of who has applied an object.
+            // Controllers and users copy labels, but not `managedFields`.
             let is_applied = live
                 .items("/metadata/managedFields")
                 .iter()

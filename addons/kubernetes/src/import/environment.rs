@@ -1,4 +1,4 @@
-//! Variables, and the names of other services in them.
+//! Imports environment variables, and rewrites Service host names in them.
 
 use std::collections::BTreeMap;
 
@@ -9,13 +9,13 @@ use super::network::main_container;
 use super::workload::WorkloadReader;
 use super::{Imported, Project};
 
-/// The longest value after its references are replaced. Linux passes no longer one to a program.
+/// The maximum length of an expanded value, which is Linux's limit for `execve`.
 const MAX_VALUE_LEN: usize = 128 << 10;
 
 /// The text that `$(NAME)` stands for; `None` for a secret.
 pub(super) type KnownVariables = BTreeMap<String, Option<String>>;
 
-/// Keeps Icefield from seeing references in a text.
+/// Escapes a string so that Icefield does not expand variables in it.
 pub(super) fn literal(text: &str) -> String {
     text.replace('$', "$$")
 }
@@ -63,7 +63,7 @@ impl Project<'_> {
         pieces
     }
 
-    /// True if some workload names this one.
+    /// True if another workload refers to this one by host name.
     pub(super) fn is_called(&self, workload: &Imported<'_>) -> bool {
         self.called.contains(&(workload.manifest.namespace.clone(), workload.name.clone()))
     }

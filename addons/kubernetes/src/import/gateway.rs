@@ -76,7 +76,7 @@ impl<'a> Project<'a> {
         all
     }
 
-    /// Finds the workloads that routes lead to.
+    /// Finds the workloads that are route backends.
     pub(super) fn find_routed(&mut self) {
         let rules = self.route_rules();
         let services = rules
@@ -86,7 +86,7 @@ impl<'a> Project<'a> {
         self.routed = workloads.map(|own| (own.manifest.namespace.clone(), own.name.clone())).collect();
     }
 
-    /// True if a route leads to a workload.
+    /// True if a workload is a route backend.
     pub(super) fn is_routed(&self, workload: &Imported<'_>) -> bool {
         self.routed.contains(&(workload.manifest.namespace.clone(), workload.name.clone()))
     }

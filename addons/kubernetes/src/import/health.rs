@@ -100,7 +100,7 @@ impl WorkloadReader<'_, '_> {
             let share = |percent: &str| {
                 percent.parse::<u32>().ok().map(|percent| percent.saturating_mul(replicas).div_ceil(100))
             };
-            // A running cluster shows the default, which nobody has chosen.
+            // Live objects have the default filled in, so it is not an explicit choice.
             if text != "25%" { text.strip_suffix('%').map_or_else(|| text.parse().ok(), share) } else { None }
         };
         let mut arguments = SourceList::default();

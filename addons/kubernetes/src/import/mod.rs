@@ -1,4 +1,4 @@
-//! Turns objects of Kubernetes into a declaration: manifests, the output of Helm, or a list from a running cluster.
+//! Converts Kubernetes objects to Starlark: manifests, Helm output, or objects from a live cluster.
 //!
 //! A workload becomes a service with the name of its Service, so that others still find it. ConfigMaps become variables and
 //! files, and Ingresses and HTTPRoutes one gateway. The values of Secrets are never written.
@@ -24,7 +24,7 @@ use self::network::Exposure;
 use self::workload::WorkloadReader;
 use crate::manifests::quantity::{parse_cpu, parse_whole};
 
-/// The most objects. Finding those that belong together takes time for each pair.
+/// The maximum number of objects, since matching related objects is quadratic.
 const MAX_OBJECTS: usize = 5_000;
 
 /// The kinds that are read from a running cluster.
@@ -59,7 +59,7 @@ const WORKLOADS: [(&str, &str); 8] = [
     ("Pod", ""),
 ];
 
-/// The other kinds that are carried over, or that Icefield needs nothing for.
+/// The other kinds that are imported or can safely be ignored.
 const SUPPORTED_KINDS: [&str; 13] = [
     "Service",
     "ConfigMap",
@@ -85,7 +85,7 @@ pub struct ManifestConversion {
     pub notes: Vec<String>,
 }
 
-/// The reason why manifests have no declaration.
+/// An error importing manifests.
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
     /// A text is not YAML, or its aliases or its depth exceed the parser's budget.
@@ -94,7 +94,7 @@ pub enum ManifestError {
     /// No object runs a container.
     #[error("found no Deployment, StatefulSet, DaemonSet, Job, CronJob or Pod with an image")]
     NoWorkloads,
-    /// The input or the declaration exceeds a limit.
+    /// The input or the generated file is too large.
     #[error("input is too large; import one namespace at a time")]
     TooLarge,
 }
@@ -107,7 +107,7 @@ struct Manifest {
     yaml: Yaml,
 }
 
-/// A workload with its place in the declaration.
+/// A workload and the name it is imported under.
 struct Imported<'a> {
     manifest: &'a Manifest,
     template: &'a Yaml,
@@ -120,7 +120,7 @@ struct Imported<'a> {
 struct Project<'a> {
     manifests: &'a [Manifest],
     workloads: Vec<Imported<'a>>,
-    /// True if the workloads are in several namespaces, which the declaration then has too.
+    /// True if the workloads span several namespaces, which the output then preserves.
     has_namespaces: bool,
     /// The workload behind each Service, by the Service's namespace and name.
     services: BTreeMap<(&'a str, &'a str), usize>,
@@ -130,7 +130,7 @@ struct Project<'a> {
     routed: BTreeSet<(String, String)>,
 }
 
-/// The parts of a declaration that several services share.
+/// Definitions shared by several services in the generated file.
 #[derive(Default)]
 struct SharedParts {
     /// The name and the source of each constant, by what it is made of.
@@ -175,7 +175,7 @@ fn manifests(texts: &[String]) -> Result<Vec<Manifest>, ManifestError> {
             ["kind", "metadata.namespace", "metadata.name"].map(|path| yaml.at(path).as_text().to_owned());
         let is_test =
             yaml.at("metadata.annotations").get("helm.sh/hook").is_some_and(|hook| hook.as_text().starts_with("test"));
-        // A controller has made it from another object.
+        // Skip objects that a controller generated.
         let is_derived = kind != "Secret" && !yaml.at("metadata.ownerReferences").as_list().is_empty();
         (!name.is_empty() && !is_test && !is_derived).then_some(Manifest { kind, namespace, name, yaml })
     });
@@ -302,7 +302,7 @@ impl<'a> Project<'a> {
         let whole = format!("{own}-{key_name}");
         let name = match key {
             "value" | ".dockerconfigjson" => own,
-            // Cutting the name could give two keys the same secret.
+            // Truncating the name could map two keys to one secret.
             _ if whole != valid_name(&whole) => {
                 format!("{}-{}", valid_name(&key_name[..key_name.len().min(44)]), Revision::of(&(secret, key)).short())
             }
@@ -383,14 +383,14 @@ impl<'a> Project<'a> {
     }
 }
 
-/// Converts a quantity to the source of an amount of CPU.
+/// Converts a CPU quantity to a Starlark literal.
 fn cpu(text: &str) -> Option<String> {
     let millis = parse_cpu(text)?.millis();
     (millis > 0)
         .then(|| if millis.is_multiple_of(1000) { (millis / 1000).to_string() } else { format!("\"{millis}m\"") })
 }
 
-/// Converts a quantity to the source of a size.
+/// Converts a byte quantity to a Starlark literal.
 fn size(text: &str) -> Option<String> {
     parse_whole(text).filter(|bytes| *bytes > 0).map(|bytes| quote(&Bytes::new(bytes).to_string()))
 }

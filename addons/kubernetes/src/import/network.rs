@@ -1,4 +1,4 @@
-//! The ports of a workload, and the Services that lead to them.
+//! A workload's ports and the Services that expose them.
 
 use std::collections::BTreeMap;
 
@@ -10,23 +10,23 @@ use super::{Imported, Manifest, Project, matches, number};
 /// A port of a workload.
 pub(super) struct ImportedPort {
     pub(super) name: String,
-    /// The number in the container.
+    /// The container port.
     pub(super) inner: u32,
-    /// The number that callers know, if they know one.
+    /// The port that clients connect to, if it is exposed.
     pub(super) outer: Option<u32>,
     pub(super) is_udp: bool,
     /// The names and numbers by which routes may mean it.
     pub(super) aliases: Vec<String>,
 }
 
-/// The ways to a workload.
+/// The Services and ports that expose a workload.
 pub(super) struct Exposure<'a> {
     /// The Services that select it. The first gives it its name.
     pub(super) services: Vec<&'a Manifest>,
     pub(super) ports: Vec<ImportedPort>,
 }
 
-/// Returns the container with the program: the one that is named so, or else the first.
+/// Returns the pod's default container, or else the first.
 pub(super) fn main_container(template: &Yaml) -> &Yaml {
     let mut containers =
         template.at("spec.containers").as_list().iter().filter(|own| !own.at("image").as_text().is_empty());
@@ -100,7 +100,7 @@ impl<'a> Exposure<'a> {
 }
 
 impl Project<'_> {
-    /// Returns the number that a port must have on its node. Callers know it, unless the gateway is the only one.
+    /// Returns the fixed host port that clients depend on. None is needed if the gateway is the only client.
     pub(super) fn fixed_number(&self, workload: &Imported<'_>, port: &ImportedPort) -> Option<u32> {
         let is_public =
             |service: &&Manifest| ["LoadBalancer", "NodePort"].contains(&service.yaml.at("spec.type").as_text());

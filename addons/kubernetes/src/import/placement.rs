@@ -98,7 +98,7 @@ impl WorkloadReader<'_, '_> {
         rest.group("prefer", "[", &prefer, "]");
         self.pod_affinity(rest);
         let keys = self.pod.at("tolerations").as_list().iter().map(|toleration| toleration.at("key").as_text());
-        // Kubernetes' own taints are on no other node.
+        // Built-in Kubernetes taints do not exist on Icefield nodes.
         let taints: Vec<String> =
             keys.filter(|key| !key.is_empty() && !key.contains("kubernetes.io/")).map(quote).collect();
         rest.group("tolerate", "[", &taints, "]");

@@ -26,7 +26,7 @@ impl<'a> WorkloadReader<'_, 'a> {
                 .unwrap_or(&Yaml::Null);
             let template = claims.iter().find(|claim| claim.at("metadata.name").as_text() == name);
             if let Some(source) = self.persistent_volume(volume, template) {
-                // Parts of one volume become volumes of their own, so that none shows the files of another.
+                // Each `subPath` becomes a separate volume, so that mounts do not see each other's files.
                 let name = valid_name(&format!("{name}-{}", mount.at("subPath").as_text()));
                 if !volumes.0.iter().any(|entry| entry.starts_with(&quote(&name))) {
                     volumes.entry(&name, source);
@@ -56,7 +56,7 @@ impl<'a> WorkloadReader<'_, 'a> {
         rest.group("files", "[", &files, "]");
     }
 
-    /// Returns the source of a volume that outlives its pod.
+    /// Returns the Starlark expression for a persistent volume.
     fn persistent_volume(&mut self, volume: &Yaml, template: Option<&Yaml>) -> Option<String> {
         if let Some(nfs) = volume.get("nfs") {
             let [server, path] = ["server", "path"].map(|field| quote(nfs.at(field).as_text()));

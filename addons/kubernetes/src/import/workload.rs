@@ -8,10 +8,10 @@ use super::environment::literal;
 use super::network::main_container;
 use super::{Imported, Project, SharedParts, cpu, number, size};
 
-/// The memory of a container that names none.
+/// The memory for containers that specify none.
 const DEFAULT_MEMORY: &str = "512MiB";
 
-/// The fields of a pod that are carried over, or make no difference without Kubernetes.
+/// Pod fields that are imported, or irrelevant outside Kubernetes.
 const POD_FIELDS: &str = "affinity automountServiceAccountToken containers dnsPolicy enableServiceLinks hostNetwork \
     imagePullSecrets initContainers nodeSelector preemptionPolicy priority priorityClassName restartPolicy runtimeClassName \
     schedulerName securityContext serviceAccount serviceAccountName shareProcessNamespace terminationGracePeriodSeconds \
@@ -42,7 +42,7 @@ pub(super) fn time(seconds: u32) -> String {
     quote(&Millis::new(u64::from(seconds) * 1000).min(Millis::MAX).to_string())
 }
 
-/// True if a value says nothing that its absence would not.
+/// True if a value is equivalent to omitting the field.
 pub(super) fn is_empty(value: &Yaml) -> bool {
     matches!(value.as_text(), "" | "false") && value.as_list().is_empty() && value.as_map().is_empty()
 }

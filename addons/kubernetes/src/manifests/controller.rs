@@ -1,4 +1,4 @@
-//! The objects that make pods, with their disruption budgets and autoscalers.
+//! Workload controllers, with their PodDisruptionBudgets and HPAs.
 
 use icefield_platforms::workload::{Workload, WorkloadKind, plain_cron, report_common};
 use icefield_spec::{Autoscale, Job, Revision, Service, ServiceName, Strategy, Update};
@@ -14,7 +14,7 @@ use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use super::rollout::Policy;
 use super::{Compiler, Object, ObjectId, int, keys, seconds, unless_empty};
 
-/// True if a service's replicas need names and at most one pod each, which only a StatefulSet gives them.
+/// True if replicas need stable identities and at-most-one semantics, which only a StatefulSet provides.
 pub(super) fn is_stateful(service: &Service) -> bool {
     !service.daemon && (service.unit.is_pinned() || service.unit.is_singleton())
 }
@@ -72,7 +72,7 @@ impl Compiler<'_> {
             "auto(mode)",
             "no recommendations are produced",
         )]);
-        // The number belongs to the autoscaler, if there is one.
+        // The HPA owns the replica count, if there is one.
         let fixed = autoscale.is_none().then_some(int(*replicas));
         let mut update = update.clone();
         if (*daemon || is_stateful(service)) && update.kind != Strategy::Rolling {
@@ -143,7 +143,7 @@ impl Compiler<'_> {
             replicas,
             selector: main_selector(workload.name),
             service_name: Some(format!("{}-pods", workload.name.name())),
-            // In order, a broken pod would also block its own rollback.
+            // With `OrderedReady`, a broken pod would block its own rollback.
             pod_management_policy: Some("Parallel".into()),
             min_ready_seconds: Some(seconds(update.healthy_for)),
             revision_history_limit: Some(2),
@@ -155,7 +155,7 @@ impl Compiler<'_> {
     }
 
     fn daemon_set(&mut self, name: &ServiceName, update: &Update, template: PodTemplateSpec) -> apps::DaemonSet {
-        // A DaemonSet can have only one of both.
+        // A DaemonSet cannot have both `maxSurge` and `maxUnavailable`.
         let surge = if update.max_unavailable == 0 { update.max_surge } else { 0 };
         self.findings.differ([(surge != update.max_surge, "max_surge", "old replicas stop before new ones start")]);
         let spec = apps::DaemonSetSpec {
@@ -184,7 +184,7 @@ impl Compiler<'_> {
         let spec = batch::JobSpec {
             backoff_limit: Some(int(*retries)),
             active_deadline_seconds: Some(seconds(*deadline).into()),
-            // Otherwise the next attempt starts while the last one is still ending.
+            // Otherwise the next attempt starts while the previous pod is still terminating.
             pod_replacement_policy: (self.options.version.0 >= 29).then(|| "Failed".into()),
             template,
             ..Default::default()
@@ -206,7 +206,7 @@ impl Compiler<'_> {
 
     fn disruption_budget(&mut self, name: &ServiceName, update: &Update) {
         let spec = PodDisruptionBudgetSpec {
-            // With none to spare, no node could ever be drained.
+            // A budget of zero would block every node drain.
             max_unavailable: count(update.max_unavailable.max(1)),
             selector: Some(main_selector(name)),
             unhealthy_pod_eviction_policy: Some("AlwaysAllow".into()),

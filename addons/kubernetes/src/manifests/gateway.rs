@@ -195,7 +195,7 @@ impl Compiler<'_> {
         redirect
     }
 
-    /// Returns the references to services, and emits the grants for those of other namespaces.
+    /// Returns the backend references, and emits ReferenceGrants for those in other namespaces.
     fn backends(&mut self, gateway: &ServiceName, backends: &[Backend], kind: &str) -> Vec<Value> {
         let mut references = Vec::new();
         for backend in backends {

@@ -25,7 +25,7 @@ fn principal(namespace: &str, account: &str) -> String {
 }
 
 impl Compiler<'_> {
-    /// Gives a pod a proxy. Callers need one for their identity, even if they are no members.
+    /// Adds a pod to the Istio data plane. Callers need this for their identity, even if they are excluded from the mesh.
     pub(super) fn join_mesh(&mut self, workload: &Workload<'_>, pod: &mut PodDraft) {
         let (Some(mode), Some(_)) = (self.options.istio, &self.spec.mesh) else { return };
         if matches!(&workload.unit.run, Run::Container(container) if container.host_network) {
@@ -42,7 +42,7 @@ impl Compiler<'_> {
             return;
         }
         pod.labels.insert(keys::MESH[0].into(), "true".into());
-        // An ordinary sidecar starts beside the program instead of before it, and keeps a job from ending.
+        // Use a native sidecar: a regular one races the main container at startup and keeps Jobs from completing.
         if self.options.version.0 >= 29 {
             pod.annotations.insert("sidecar.istio.io/nativeSidecar".into(), "true".into());
         } else {
@@ -84,7 +84,7 @@ impl Compiler<'_> {
         self.emit(policy);
     }
 
-    /// Leads the calls of a service through its namespace's waypoint, which checks their requests.
+    /// Routes a service's traffic through its namespace's waypoint, which enforces L7 policy.
     fn waypoint(&mut self, name: &ServiceName, service: &Service, mesh: &Mesh, object: &mut core::Service) {
         let listener = json!({ "name": "mesh", "port": 15008, "protocol": "HBONE" });
         let gateway = json!({ "gatewayClassName": "istio-waypoint", "listeners": [listener] });
@@ -150,7 +150,7 @@ impl Compiler<'_> {
         principal(&self.namespace_of(name), &account)
     }
 
-    /// Prefers near replicas, and takes those out that fail.
+    /// Configures locality-aware load balancing and outlier detection.
     fn balance(&mut self, name: &ServiceName, service: &Service, sees_requests: bool, object: &mut core::Service) {
         if !MeshTarget::of(name, service).is_balanced {
             return;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use icefield_spec::ServiceName;
 
-/// The label of every object with the first namespace of its declaration.
+/// The label that identifies an object's stack, by the stack's primary namespace.
 pub const STACK: &str = "icefield.dev/stack";
 /// The label of every object with the name in `cluster()`. Only objects with both labels are changed or pruned.
 pub const CLUSTER: &str = "icefield.dev/cluster";
@@ -12,11 +12,11 @@ pub const CLUSTER: &str = "icefield.dev/cluster";
 pub const SERVICE: &str = "icefield.dev/service";
 /// The label of a pod with the hash of its template.
 pub const REVISION: &str = "icefield.dev/revision";
-/// The label that tells a service's own pods ([`MAIN`]) from those on trial ([`NEXT`]).
+/// The label that distinguishes stable pods ([`MAIN`]) from candidate pods ([`NEXT`]).
 pub const TRACK: &str = "icefield.dev/track";
 /// The track of a service's own pods.
 pub const MAIN: &str = "main";
-/// The track of canaries and of the new pods of a blue/green update, and the ending of their Deployment's name.
+/// The track of candidate pods (canaries, or the new blue/green set), and the suffix of their Deployment's name.
 pub const NEXT: &str = "next";
 /// The annotation with a [`Record`](super::rollout::Record), and the label of workloads whose rollout is under way.
 pub const ROLLOUT: &str = "icefield.dev/rollout";
@@ -36,7 +36,7 @@ pub const HOSTNAME: &str = "kubernetes.io/hostname";
 /// The label with the grade of a node's clock, in nanoseconds. `icefield kubernetes scheduler clock` keeps it.
 pub const CLOCK: &str = "icefield.dev/clock-error-ns";
 
-/// Icefield's usual labels of nodes, each with its counterpart.
+/// Well-known Icefield node labels and their Kubernetes equivalents.
 pub const NODE_LABELS: [(&str, &str); 4] = [
     ("node", HOSTNAME),
     (icefield_spec::CLOCK_LABEL, CLOCK),
@@ -44,15 +44,15 @@ pub const NODE_LABELS: [(&str, &str); 4] = [
     ("region", "topology.kubernetes.io/region"),
 ];
 
-/// Icefield's usual resources, each with its counterpart.
+/// Well-known Icefield resources and their Kubernetes equivalents.
 pub const RESOURCES: [(&str, &str); 2] = [("disk", "ephemeral-storage"), ("gpu", "nvidia.com/gpu")];
 
-/// Returns the label of Kubernetes for a label of nodes.
+/// Maps an Icefield node label to its Kubernetes key.
 pub fn node_label(label: &str) -> &str {
     NODE_LABELS.iter().find(|(own, _)| *own == label).map_or(label, |(_, other)| other)
 }
 
-/// Returns the resource of Kubernetes for one that nodes declare. Extended resources need a domain.
+/// Maps an Icefield resource to its Kubernetes name. Extended resources need a domain prefix.
 pub(super) fn resource(name: &str) -> String {
     match RESOURCES.iter().find(|(own, _)| *own == name) {
         Some((_, other)) => (*other).to_owned(),
@@ -66,7 +66,7 @@ pub(super) fn selector(name: &ServiceName) -> BTreeMap<String, String> {
     [(SERVICE.to_owned(), name.name().to_owned())].into()
 }
 
-/// Returns the labels of the pods of a service or job that are not on trial.
+/// Returns the selector for a workload's stable pods.
 pub(super) fn main_selector(name: &ServiceName) -> BTreeMap<String, String> {
     selector(name).into_iter().chain([(TRACK.to_owned(), MAIN.to_owned())]).collect()
 }

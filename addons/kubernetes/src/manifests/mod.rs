@@ -1,4 +1,4 @@
-//! A spec as objects of Kubernetes, of the Gateway API and of Istio.
+//! Compiles a spec to Kubernetes, Gateway API and Istio objects.
 //!
 //! | file | purpose |
 //! |---|---|
@@ -37,12 +37,12 @@ pub use self::scheduling::PlacementHints;
 /// The image of a container that does nothing. Every node has it.
 pub const PAUSE_IMAGE: &str = "registry.k8s.io/pause:3.10";
 
-/// A release of Kubernetes, by its minor number: 34 for 1.34.
+/// A Kubernetes minor version: 34 for 1.34.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version(u16);
 
 impl Version {
-    /// The oldest release that objects are written for.
+    /// The oldest supported version.
     pub const OLDEST: Self = Self(28);
 }
 
@@ -62,16 +62,16 @@ impl FromStr for Version {
     }
 }
 
-/// The way in which Istio reaches the pods.
+/// The Istio data plane mode.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum IstioMode {
     /// Each pod has a proxy.
     Sidecar,
-    /// Each node has a proxy for connections (ztunnel), and a namespace may have one for requests (a waypoint).
+    /// An L4 proxy per node (ztunnel), and optionally an L7 proxy per namespace (a waypoint).
     Ambient,
 }
 
-/// The facts about a cluster that a spec does not have.
+/// Settings of the target cluster that are not part of the spec.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// The release of the cluster.
@@ -104,7 +104,7 @@ impl Options {
         }
     }
 
-    /// Returns the namespace of Kubernetes for one of Icefield, or for none.
+    /// Maps an Icefield namespace to a Kubernetes namespace.
     pub fn namespace_for(&self, namespace: Option<&str>) -> String {
         namespace.map_or_else(|| self.namespace.to_string(), |namespace| format!("{}-{namespace}", self.namespace))
     }
@@ -115,7 +115,7 @@ impl Options {
 pub enum SecretKind {
     /// A variable or a file, under the key [`keys::SECRET_VALUE`].
     Value,
-    /// The login for a registry.
+    /// Image pull credentials.
     RegistryLogin,
     /// The certificates and the key of a gateway.
     Certificate,
@@ -124,7 +124,7 @@ pub enum SecretKind {
 /// The objects of a spec.
 #[derive(Debug, Clone, Default)]
 pub struct Manifests {
-    /// The objects by the path of their file, without its ending.
+    /// The objects by output path, without the file extension.
     pub objects: BTreeMap<String, Vec<Object>>,
     /// The settings for updating the objects that run pods.
     pub rollouts: BTreeMap<ObjectId, rollout::Policy>,
@@ -215,7 +215,7 @@ impl Compiler<'_> {
         meta
     }
 
-    /// Takes a name, so that no other object can have it.
+    /// Reserves an object name, to detect collisions.
     fn claim(&mut self, id: ObjectId) {
         if !self.emitted.insert(id.clone()) {
             self.findings.reject("name", format!("two objects would be named {id}; choose another name"));

@@ -14,7 +14,7 @@ pub struct Object(pub Value);
 pub struct ObjectId {
     /// The kind, such as `Deployment`.
     pub kind: String,
-    /// The namespace; empty for an object of the whole cluster.
+    /// The namespace; empty for cluster-scoped objects.
     pub namespace: String,
     /// The name.
     pub name: String,
@@ -77,7 +77,7 @@ impl Object {
         self.0["metadata"]["annotations"][key].as_str()
     }
 
-    /// Removes the version that a write of this object would insist on.
+    /// Removes `resourceVersion`, making a write unconditional.
     pub fn forget_version(&mut self) {
         if let Some(metadata) = self.0.get_mut("metadata").and_then(Value::as_object_mut) {
             metadata.remove("resourceVersion");
@@ -97,7 +97,7 @@ impl Object {
     }
 }
 
-/// Writes objects as one YAML text, with their keys in the order of the alphabet.
+/// Serializes objects as multi-document YAML with sorted keys.
 pub fn yaml(objects: &[Object]) -> String {
     // JSON is YAML, too.
     let document =

@@ -1,4 +1,4 @@
-//! The template of a pod, put together from its parts.
+//! Builds pod templates.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub(super) const DIRECTORIES: Directories = Directories {
     files: "/icefield/files",
 };
 
-/// A pod with one container, while it is put together.
+/// A single-container pod under construction.
 #[derive(Default)]
 pub(super) struct PodDraft {
     pub(super) labels: BTreeMap<String, String>,
@@ -117,7 +117,7 @@ impl Compiler<'_> {
             value_from: None,
         }));
         pod.container.env = Some(env);
-        // Their variables would hide ours: a Service `db` makes `DB_PORT`.
+        // Service link variables would shadow ours: a Service `db` defines `DB_PORT`.
         pod.spec.enable_service_links = Some(false);
         let namespace = self.namespace_of(workload.name);
         let versions = unit.secret_names().into_iter().filter_map(|secret| {
@@ -219,7 +219,7 @@ impl Compiler<'_> {
         }
     }
 
-    /// Gives the pod an identity of its own, without a token for the API.
+    /// Gives the pod its own ServiceAccount, without mounting a token.
     fn account(&mut self, name: &ServiceName, pod: &mut PodDraft) {
         let metadata = self.meta_of(name, "");
         let account =

@@ -9,10 +9,10 @@ use super::pod::{DIRECTORIES, PodDraft};
 use super::storage::host_path;
 use super::{Compiler, Object, PAUSE_IMAGE, SecretKind, unless_empty};
 
-/// The user of programs that have no image to name one. Distroless images call it `nonroot`.
+/// The UID for workloads without their own image. Distroless images call it `nonroot`.
 const NONROOT: i64 = 65_532;
 
-/// The directories in which NixOS and the installer of Nix put its programs.
+/// The `PATH` entries where NixOS and the Nix installer put the Nix binaries.
 const NIX_PROGRAMS: &str = "/nix/var/nix/profiles/system/sw/bin:/nix/var/nix/profiles/default/bin";
 
 impl Compiler<'_> {
@@ -83,7 +83,7 @@ impl Compiler<'_> {
         if !devices.is_empty() {
             self.findings.reject("devices", "pods only get devices from a device plugin; request the device in resources");
         }
-        // The pause container then is the first process, and reaps orphans.
+        // The pause container becomes PID 1 and reaps zombies.
         pod.spec.share_process_namespace = init.then_some(true);
         if let Some(vm) = vm {
             let handler = if vm.vmm == Vmm::Qemu { "kata-qemu" } else { "kata-fc" };
@@ -173,7 +173,7 @@ impl Compiler<'_> {
                 (user.map(|user| self.account_id(user)), group.map(|group| self.account_id(group)))
             }
             _ => {
-                // Nothing but the kubelet could give the directory on the node to another user, and it does not.
+                // The kubelet does not chown hostPath volumes, and nothing else can.
                 let is_on_node = unit.is_pinned() && matches!(workload.kind, WorkloadKind::Service(own) if own.daemon);
                 let effect = "a daemon with a volume runs as root, without capabilities";
                 self.findings.differ([(is_on_node && unit.user.is_none(), "user", effect)]);
@@ -219,7 +219,7 @@ impl Compiler<'_> {
         }
     }
 
-    /// Returns the number of a user or a group, or refuses its name.
+    /// Returns a numeric UID or GID. Rejects names.
     fn account_id(&mut self, account: &str) -> i64 {
         let number = if account == "root" { Some(0) } else { account.parse::<i32>().ok().filter(|id| *id >= 0) };
         if number.is_none() {

@@ -27,7 +27,7 @@ pub struct Policy {
     pub service: ServiceName,
     /// The strategy and its limits.
     pub update: Update,
-    /// The fewest and the most replicas; `None` for daemons and jobs.
+    /// The minimum and maximum replica count; `None` for daemons and jobs.
     pub replicas: Option<[u32; 2]>,
     /// The namespace and the name of each service or job that must be done first.
     pub after: Vec<(String, String)>,
@@ -38,12 +38,12 @@ impl Policy {
         Self { service: name.clone(), update: Update::default(), replicas: None, after: Vec::new() }
     }
 
-    /// True if Kubernetes alone does not do all that it says.
+    /// True if the policy needs more than the built-in Kubernetes controllers provide.
     pub fn needs_controller(&self) -> bool {
         !self.after.is_empty() || self.update.kind != Strategy::Rolling || self.update.rollback
     }
 
-    /// True if the service is switched off.
+    /// True if the service is scaled to zero.
     fn is_off(&self) -> bool {
         self.replicas == Some([0, 0])
     }
@@ -54,7 +54,7 @@ impl Policy {
     }
 }
 
-/// The step that a rollout is at.
+/// The phase of a rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Phase {
@@ -62,19 +62,19 @@ pub enum Phase {
     Waiting,
     /// The pods on trial are starting.
     Trying,
-    /// The pods on trial are healthy, and wait for a time or a person.
+    /// The candidate pods are healthy, and wait for the bake time or manual promotion.
     Holding,
     /// The Service selects the pods on trial, and the old ones are kept.
     Switched,
     /// Kubernetes replaces the workload's own pods.
     Rolling,
-    /// All pods are of the target.
+    /// All pods run the target revision.
     Done,
     /// The workload returns to its good revision.
     RollingBack,
     /// The workload is at its good revision again.
     RolledBack,
-    /// The target has failed, and stays.
+    /// The rollout failed and was not rolled back.
     Failed,
 }
 
@@ -85,13 +85,13 @@ pub struct Record {
     pub policy: Policy,
     /// The declared workload.
     pub target: Object,
-    /// The last workload before it whose rollout was done.
+    /// The last successfully rolled-out workload.
     pub good: Option<Object>,
     /// The step.
     pub phase: Phase,
     /// The time of the last progress by the API server's clock, in seconds since 1970.
     pub since: i64,
-    /// The most healthy new pods that this step has had.
+    /// The highest count of healthy new pods in this phase.
     pub progress: u32,
     /// The number of pods on trial, while there are any.
     pub trial: Option<u32>,
@@ -101,7 +101,7 @@ pub struct Record {
     pub is_first: bool,
     /// True if the rollout was done without any replica, which proves nothing about the target.
     pub is_untried: bool,
-    /// True if a person has confirmed the pods on trial.
+    /// True if an operator has promoted the candidate pods.
     pub is_promoted: bool,
     /// The reason for a failure or a rollback.
     pub reason: String,
@@ -110,7 +110,7 @@ pub struct Record {
     pub earlier: Option<Box<Self>>,
 }
 
-/// The state of a workload's surroundings.
+/// The observed cluster state that a rollout step depends on.
 #[derive(Debug, Clone, Default)]
 pub struct Observed {
     /// The time by the API server's clock, in seconds since 1970.
@@ -226,7 +226,7 @@ impl Record {
             time.get() == 0 || now.saturating_sub(self.since).saturating_mul(1000) > time.get().cast_signed()
         };
         let is_late = has_passed(self.policy.update.deadline);
-        // Deleted pods get no requests, but those on a dead node never end. So they hold up a step only until the deadline.
+        // Terminating pods get no traffic, but on a dead node they never finish. So they only block a step until the deadline.
         let is_cleared = next.is_none() || self.trial.is_none() && is_late;
         let is_tidy = is_cleared && *is_pinned;
         match self.phase {
@@ -313,7 +313,7 @@ impl Record {
         self.progress = 0;
     }
 
-    /// Restarts the deadline with each further healthy pod, and fails when it has passed.
+    /// Enforces the progress deadline, which resets whenever another pod becomes healthy.
     fn watch(&mut self, healthy: u32, is_late: bool, now: i64) {
         if healthy > self.progress {
             self.progress = healthy;
@@ -383,7 +383,7 @@ impl Record {
         asks && self.phase == Phase::Holding && !self.is_promoted
     }
 
-    /// True if a controller has to look at the workload again.
+    /// True if the workload still needs reconciling.
     pub fn is_active(&self) -> bool {
         !matches!(self.phase, Phase::Done | Phase::RolledBack)
     }

@@ -112,7 +112,7 @@ impl Compiler<'_> {
         }
     }
 
-    /// Returns the source of a volume; `None` if a StatefulSet makes a claim for each replica.
+    /// Returns a volume's source; `None` if it comes from a StatefulSet's `volumeClaimTemplates`.
     fn volume_source(
         &mut self,
         workload: &Workload<'_>,

@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 use crate::manifests::{PlacementHints, keys};
 
-/// The most rules of a pod. Anybody who can make a pod chooses them, and each costs time for every node.
+/// The maximum number of rules per pod. They are untrusted input, and each is evaluated for every node.
 const MAX_RULES: usize = 64;
 
 /// The rules of a pod.
@@ -19,13 +19,13 @@ pub(super) struct Constraints {
     pub(super) tolerations: Vec<Toleration>,
     pub(super) near: Vec<PodTerm>,
     pub(super) far: Vec<PodTerm>,
-    /// The pods that count for each limit of the skew.
+    /// The pod selector of each `maxSkew` constraint.
     pub(super) counted: Vec<LabelSelector>,
     /// The reason why only kube-scheduler can tell where the pod fits.
     pub(super) unsupported: Option<&'static str>,
 }
 
-/// A set of pods, and the label of nodes that says which are near each other.
+/// A pod affinity term: a pod selector and a topology key.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct PodTerm {
     pub(super) namespaces: Vec<String>,

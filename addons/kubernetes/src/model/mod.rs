@@ -1,7 +1,7 @@
 //! The pods and nodes of a cluster as input of the placement engine.
 //!
-//! The pods of one service or controller are one service of the engine. Pods that must stay are tied to their nodes, where
-//! they take room and attract or repel others.
+//! The pods of one service or controller map to one engine service. Pods that must not move are pinned to their nodes, where they consume
+//! capacity and count for affinity rules.
 
 mod constraints;
 mod node;
@@ -35,7 +35,7 @@ pub(crate) const MOVE_TO: &str = "icefield.dev/move-to";
 /// The engine's label of nodes that are to be avoided.
 const AVOIDED: &str = "at-risk";
 
-/// The steps of the search for a better layout of new pods: for each of them, and at most.
+/// The optimizer's step budget: per new pod, and in total.
 const STEPS_PER_POD: u64 = 1_000;
 const MAX_STEPS: u64 = 1_000_000;
 
@@ -44,7 +44,7 @@ const MAX_STEPS: u64 = 1_000_000;
 pub struct Snapshot {
     /// The nodes.
     pub nodes: Vec<Arc<NodeFacts>>,
-    /// The pods that have not ended.
+    /// The pods that have not terminated.
     pub pods: Vec<Arc<PodFacts>>,
 }
 
@@ -55,7 +55,7 @@ pub(crate) struct Decision {
     /// The node; `None` leaves the pod to kube-scheduler.
     pub(crate) node: Option<String>,
     pub(crate) reason: String,
-    /// True if a pod that it must be near may still appear.
+    /// True if the target of its pod affinity may still appear.
     pub(crate) may_wait: bool,
 }
 
@@ -78,7 +78,7 @@ struct LoadedEngine {
     nodes: BTreeMap<Name, String>,
 }
 
-/// Returns a valid name that is like `text`, and that no other text gets.
+/// Derives a valid, collision-free name from `text`.
 fn engine_name(text: &str) -> Name {
     Name::new(text).unwrap_or_else(|_| {
         let plain =
@@ -89,7 +89,7 @@ fn engine_name(text: &str) -> Name {
 }
 
 fn service_of(pod: &PodFacts) -> ServiceName {
-    // A pod that is ending takes room, but is no replica any more.
+    // A terminating pod still consumes capacity, but no longer counts as a replica.
     let group = if pod.is_terminating { "terminating pods" } else { &pod.group };
     ServiceName::new(Some(&engine_name(&pod.id.namespace)), &engine_name(group))
 }
@@ -227,7 +227,7 @@ impl Snapshot {
         Ok(Self { nodes: nodes.map(Arc::new).collect(), pods: pods.map(Arc::new).collect() })
     }
 
-    /// Feeds an engine with the pods that are free to be placed, and those that take room.
+    /// Loads an engine with the pods to place and the pods that already consume capacity.
     fn feed(&self, is_free: &dyn Fn(&PodFacts) -> bool, may_empty: bool) -> LoadedEngine {
         let nodes = self.nodes.iter().map(|node| (engine_name(&node.name), node.name.clone())).collect();
         let mut fed = LoadedEngine { engine: Engine::new(), pods: BTreeMap::new(), nodes };
@@ -266,8 +266,8 @@ impl Snapshot {
 
     /// Returns the reason why the engine must not choose a pod's node.
     ///
-    /// kube-scheduler does not notice a broken limit of the skew: it compares only the domains that the pod's affinity admits,
-    /// and then that is one. So the engine must count exactly the pods that kube-scheduler would.
+    /// kube-scheduler cannot catch a `maxSkew` violation here: it only compares domains that match the pod's node affinity, which we narrow
+    /// to one. So the engine must count exactly the pods that kube-scheduler would.
     fn obstacle(&self, pod: &PodFacts) -> Option<&'static str> {
         let differs = |selector| {
             let mut others =
@@ -381,7 +381,7 @@ impl Snapshot {
     }
 }
 
-/// Converts an object by way of its text, which the watchers need anyway. Each other way would compile the huge types again.
+/// Deserializes through a JSON string, as the watchers do. Any other deserializer would instantiate these huge types again.
 fn typed<T: serde::de::DeserializeOwned>(object: &serde_json::Value) -> Option<T> {
     serde_json::from_str(&object.to_string()).ok()
 }

@@ -19,7 +19,7 @@ pub struct NodeFacts {
     pub(super) is_schedulable: bool,
     /// True if other nodes are to be preferred.
     pub(super) is_avoided: bool,
-    /// True if its pods are to leave.
+    /// True if its pods should be evicted.
     pub(super) is_failing: bool,
 }
 

@@ -8,7 +8,7 @@ use super::{CHOSEN_NODE, MOVE_TO, REASON};
 use crate::manifests::quantity::{parse_cpu, parse_whole};
 use crate::manifests::{ObjectId, keys};
 
-/// Amounts by the names of resources: thousandths of a core for `cpu`, and otherwise bytes or pieces.
+/// Quantities by resource name: millicores for `cpu`, otherwise bytes or a count.
 pub(super) type Amounts = BTreeMap<String, u64>;
 
 /// The facts about a pod that placement depends on.
@@ -125,7 +125,7 @@ impl PodFacts {
         })
     }
 
-    /// Returns the node that it takes room on.
+    /// Returns the node whose capacity it consumes.
     pub(crate) fn place(&self) -> Option<&str> {
         if self.is_gated { self.node.as_deref() } else { self.node.as_deref().or(self.chosen.as_deref()) }
     }
@@ -139,7 +139,7 @@ impl PodFacts {
             && (self.revision == other.revision || has_limit())
     }
 
-    /// True if deleting it loses nothing, because its controller makes another one.
+    /// True if it is safe to delete, because its controller recreates it.
     pub(crate) fn is_replaceable(&self) -> bool {
         self.owner.as_ref().is_some_and(|(kind, _)| kind == "ReplicaSet" || kind == "StatefulSet")
     }

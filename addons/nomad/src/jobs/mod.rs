@@ -1,4 +1,4 @@
-//! A spec as jobs of Nomad: one for each service and job, with one group and one main task.
+//! Compiles a spec to Nomad jobs: one per service or job, each with one group and one main task.
 
 mod api;
 mod task;
@@ -88,7 +88,7 @@ const fn nanos(time: Millis) -> u64 {
     time.get() * 1_000_000
 }
 
-/// Returns the attribute of nodes for a label.
+/// Maps a node label to a Nomad node attribute.
 fn attribute(label: &str) -> String {
     match label {
         "node" => "${node.unique.name}".to_owned(),

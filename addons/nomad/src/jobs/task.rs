@@ -27,7 +27,7 @@ fn template(dest_path: String, embedded_tmpl: String, change_mode: &'static str)
     api::Template { dest_path, embedded_tmpl, left_delim, right_delim, perms, change_mode, envvars: false }
 }
 
-/// Returns a template that gives `text` as it is, because its delimiter is not in the text.
+/// Returns a template that renders `text` verbatim, by choosing a delimiter that does not occur in it.
 fn literal(dest_path: String, text: &str, mode: u32) -> api::Template {
     let mark = Revision::of(text).short();
     let left_delim = format!("<{mark}");
@@ -215,7 +215,7 @@ impl JobWriter<'_> {
         }
     }
 
-    /// Sets the driver and its settings. Returns a task that must run before.
+    /// Sets the task driver and its config. Returns a prestart task if one is needed.
     fn program(&mut self, unit: &Unit, variables: &Variables, task: &mut api::Task) -> Option<api::Task> {
         let process = &unit.process;
         self.findings.differ([

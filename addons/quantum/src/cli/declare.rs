@@ -1,4 +1,4 @@
-//! A run as a declaration: one service, this program as its package, and its task and its key as secrets.
+//! Defines a run as a stack: one service, with this binary as its package and the task and key as secrets.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -30,7 +30,7 @@ pub(super) const TIMEOUT: &str = "QUANTUM_TIMEOUT";
 /// The file of a replica with the run's key.
 pub(super) const KEY: &str = "key.pem";
 
-/// The replicas of a run.
+/// The replica count, size and locality of a run.
 #[derive(Debug, Clone)]
 pub(super) struct Shape {
     pub(super) replicas: u32,
@@ -39,7 +39,7 @@ pub(super) struct Shape {
     pub(super) locality: Locality,
 }
 
-/// The rule that keeps the replicas of a run near each other.
+/// The co-location rule for a run's replicas.
 #[derive(Debug, Clone)]
 pub(super) enum Locality {
     Anywhere,
@@ -121,7 +121,7 @@ impl Draft {
             service.unit.ports = BTreeMap::from([(port.clone(), Port::Dynamic)]);
             service.unit.uses = vec![ServiceName::new(None, &self.short).into()];
             service.allow = vec![Allow::everything(self.name.clone())];
-            // Only replicas on different nodes keep each other's checkpoints. Nearness weighs more.
+            // Checkpoints are only redundant across nodes, so spread weakly. Locality has a higher weight.
             service.rules.spread = vec![Spread { weight: Some(5), ..Spread::over(Affinity::same_node()) }];
             match shape.locality.clone() {
                 Locality::Anywhere => {}

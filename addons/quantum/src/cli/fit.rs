@@ -12,7 +12,7 @@ use super::declare::{Draft, Locality, Shape, is_run};
 use super::render::memory;
 use crate::{ControlFlow, Method, Task};
 
-/// The labels that make nodes near each other, the nearest first.
+/// Topology labels, from narrowest to widest.
 const LOCALITY_LABELS: [&str; 2] = ["rack", "zone"];
 
 struct ShapeSearch<'a> {

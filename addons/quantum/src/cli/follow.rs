@@ -1,5 +1,4 @@
-//! Following a run. Its states come from a command beside its first replica, so they take the same way and need the same rights as
-//! `icefield exec`.
+//! Follows a run by executing a command in its first replica. This uses the same path and permissions as `icefield exec`.
 
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
@@ -26,14 +25,14 @@ const MAX_LINE: usize = 128 << 20;
 /// The number of restarts of one replica after which a run has failed.
 const MAX_RESTARTS: u32 = 3;
 
-/// The time between two lines of progress where they cannot be overwritten.
+/// The interval between progress lines when the output is not a terminal.
 const PLAIN_OUTPUT_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The time without news from which the progress says so.
+/// The time without progress after which a stall is reported.
 const STALL_THRESHOLD: Duration = Duration::from_secs(30);
 
-/// The time beyond a run's limit after which its follower gives it up. The first replica ends a run in time, unless it is frozen or
-/// has no node.
+/// The grace period after a run's timeout before the client gives up. The first replica enforces the timeout, unless it is hung or
+/// unplaced.
 const GRACE: Duration = Duration::from_secs(30);
 
 /// The known facts about a run, and their display.
@@ -98,7 +97,7 @@ fn exec_in_replica(subcommand: &str) -> SessionRequest {
     SessionRequest::Exec { command, input: false, terminal: None }
 }
 
-/// Asks a run for its stage. Returns `None` if its first replica does not answer, or if the user may not ask.
+/// Queries a run's stage. Returns `None` if its first replica is unreachable or permission is denied.
 pub(super) async fn stage(client: &Client, run: &ServiceName) -> Option<Stage> {
     let ask = async {
         let session = client.session(run, ReplicaIndex::new(0), &exec_in_replica("stage")).await.ok()?;

@@ -1,4 +1,4 @@
-//! `icefield quantum`: a run is a service whose replicas are a gang, in a declaration of its own.
+//! `icefield quantum`: a run is a gang-scheduled service in its own stack.
 
 mod circuit;
 mod declare;
@@ -42,8 +42,8 @@ struct QuantumArgs {
 enum QuantumCommand {
     /// Runs a circuit, and prints its results
     ///
-    /// A state vector that fits on no single node is split over replicas, which go on from a checkpoint if a node is lost. Progress
-    /// goes to standard error. Ctrl-C ends the run.
+    /// A state vector too large for one node is sharded over replicas, which resume from a checkpoint if a node is lost. Progress goes to
+    /// stderr. Ctrl-C cancels the run.
     Run(Box<RunArgs>),
     /// Reads a circuit, and prints its size and the memory that it needs. Needs no cluster
     Check {
@@ -64,7 +64,7 @@ enum QuantumCommand {
         #[command(flatten)]
         json: JsonArgs,
     },
-    /// Ends a run without its results
+    /// Cancels a run and discards its results
     Stop {
         /// The run
         run: ServiceName,
@@ -72,16 +72,16 @@ enum QuantumCommand {
     /// Searches for a better layout with QAOA, and prints the proposal as JSON, for `icefield cluster rebalance --solver qaoa`
     #[command(hide = true)]
     Propose(ProposeArgs),
-    /// Reads a circuit for another process, which limits this one
+    /// Parses a circuit in a resource-limited worker process
     #[command(hide = true)]
     Read,
-    /// Takes part in a run for an agent
+    /// Runs one replica; started by an agent
     #[command(hide = true)]
     Replica,
-    /// Prints the states of a run, beside its first replica
+    /// Streams a run's state; executed in its first replica
     #[command(hide = true)]
     Watch,
-    /// Prints the stage of a run, beside its first replica
+    /// Prints a run's stage; executed in its first replica
     #[command(hide = true)]
     Stage,
 }
@@ -96,7 +96,7 @@ struct RunArgs {
     /// A label whose value the nodes of all replicas must share [default: they prefer one rack, or else one zone]
     #[arg(long, value_name = "LABEL", help_heading = "Placement")]
     within: Option<String>,
-    /// The CPU time that is reserved for each replica. It also uses what is idle
+    /// The CPU reserved for each replica. Replicas can burst into idle CPU
     #[arg(long, value_name = "CORES", default_value = "1", help_heading = "Placement")]
     cpu: Cpu,
     /// The namespace whose quota the run counts towards [default: yours, if you have only one, else quantum]

@@ -17,7 +17,7 @@ const ROWS: usize = 32;
 /// The length of the longest bar.
 const BAR: u64 = 40;
 
-/// Words an amount of memory with three digits at most, however large it is.
+/// Formats a memory size with at most three digits.
 pub(super) fn memory(bytes: u128) -> String {
     const UNITS: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
     let power = bytes.max(1).ilog2() as usize / 10;

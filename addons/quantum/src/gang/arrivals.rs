@@ -14,10 +14,11 @@ use tokio_rustls::{TlsAcceptor, TlsStream};
 /// An authenticated connection to another replica.
 pub(super) type Stream = TlsStream<TcpStream>;
 
-/// The time in which a caller must have proved that it has the key.
+/// The timeout for a peer to authenticate.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The most handshakes at once. A further caller ends the oldest, so idle strangers cannot keep a replica out.
+/// The maximum number of concurrent handshakes. A new connection evicts the oldest, so idle unauthenticated clients cannot lock out a
+/// replica.
 const MAX_HANDSHAKES: usize = 512;
 
 /// The connections that other replicas have opened, and that wait to be used. There is at most one for each rank.
@@ -34,7 +35,7 @@ impl IncomingConnections {
         let mut handshakes: VecDeque<tokio::task::JoinHandle<_>> = VecDeque::new();
         loop {
             let Ok((socket, _)) = listener.accept().await else {
-                // Most likely the process has no files left. Handshakes that end will free some.
+                // Most likely out of file descriptors. Finishing handshakes will free some.
                 tokio::time::sleep(Duration::from_millis(100)).await;
                 continue;
             };
@@ -73,7 +74,7 @@ impl IncomingConnections {
     }
 }
 
-/// Makes a connection send small messages at once, and end about a minute after its other machine has gone or rebooted.
+/// Enables `TCP_NODELAY`, and keepalives that detect a dead or rebooted peer in about a minute.
 pub(super) fn configure(socket: &TcpStream) -> io::Result<()> {
     socket.set_nodelay(true)?;
     sockopt::set_socket_keepalive(socket, true)?;

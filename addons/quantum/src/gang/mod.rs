@@ -12,7 +12,7 @@ pub use self::key::{InvalidKey, RunKey};
 pub(crate) use self::links::Links;
 pub(crate) use self::network::Network;
 
-/// The place of a replica in a run with several.
+/// A replica's membership in a multi-replica run.
 #[derive(Debug, Clone)]
 pub struct Gang {
     /// The index of the replica.

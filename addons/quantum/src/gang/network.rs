@@ -1,4 +1,4 @@
-//! The making of connections, in *attempts*.
+//! Establishes the full mesh of connections, in *attempts*.
 //!
 //! 1. Every replica calls replica 0, and waits.
 //! 2. When all have called, replica 0 answers with a random number for the attempt.

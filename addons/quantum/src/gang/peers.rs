@@ -7,7 +7,7 @@ use serde::Deserialize;
 
 use super::Gang;
 
-/// The time between two looks at the file of endpoints.
+/// The polling interval for the endpoints file.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A replica as service discovery lists it.
@@ -42,8 +42,8 @@ pub(super) async fn all(file: &Path, size: usize) -> Vec<Peer> {
     }
 }
 
-/// Waits until one of `peers` is listed at another place. This ends the wait for a node that has failed without closing its
-/// connections. A replica that is only missing from the list may still be at work.
+/// Waits until one of `peers` is rescheduled. This detects nodes that died without closing their connections. A replica that is merely
+/// unlisted may still be running.
 pub(super) async fn moved(file: &Path, peers: &[Peer]) -> io::Error {
     loop {
         if let Some(peer) = listed(file).iter().find(|now| peers.get(now.index).is_some_and(|before| before != *now)) {

@@ -80,7 +80,7 @@ pub(super) struct Lowering<'a> {
     warnings: Vec<QasmError>,
 }
 
-/// The surroundings of a statement.
+/// The lexical scope of a statement.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Scope {
     /// The new names of local variables. Each is unique, so that inlined code cannot capture one.

@@ -48,14 +48,14 @@ pub struct QasmFile {
     pub lenient: bool,
 }
 
-/// A fault of an OpenQASM file, or a warning about it.
+/// An error or warning in an OpenQASM file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct QasmError {
     /// The file and line, like `bell.qasm:4`; only the file if no single line is at fault.
     pub place: String,
-    /// The fault.
+    /// The error message.
     pub message: String,
-    /// The way to mend it.
+    /// A suggested fix.
     pub hint: Option<String>,
 }
 

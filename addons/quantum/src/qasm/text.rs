@@ -113,7 +113,7 @@ impl Lowered {
         QasmError::new(&self.file, message)
     }
 
-    /// Words an error of the library, with its place in the files.
+    /// Converts a library error, mapping its location back to the source files.
     fn explain(&self, error: &PrismError) -> QasmError {
         let (line, message) = match error {
             PrismError::Parse { line, message } if is_wrong_width(message) => {

@@ -6,7 +6,7 @@ use super::{Phase, Record};
 use crate::manifests::{Object, keys};
 
 impl Record {
-    /// Returns the workloads that this record may still put in force.
+    /// Returns the workloads that this record may still apply.
     pub fn workloads(&self) -> impl Iterator<Item = &Object> {
         [&self.target].into_iter().chain(&self.good).chain(self.earlier.iter().map(|earlier| &earlier.target))
     }
@@ -35,7 +35,7 @@ impl Record {
         let is_held = self.phase == Phase::Waiting && self.is_first;
         match (self.policy.replicas, object.text("/kind")) {
             (Some(_), _) if is_held => object.set(&["spec", "replicas"], 0),
-            // An autoscaler's number is written back as it is. Leaving it out would reset it to 1.
+            // Preserve the HPA's replica count. Omitting the field would reset it to 1.
             (Some([least, most]), _) => {
                 let present = live.map_or(least, |live| live.count("/spec/replicas"));
                 object.set(&["spec", "replicas"], present.max(least).max(1).min(most));

@@ -5,12 +5,12 @@ pub fn revision_of(workload: &Object) -> &str {
     workload.0["spec"]["template"]["metadata"]["labels"][keys::REVISION].as_str().unwrap_or_default()
 }
 
-/// The numbers of a workload's pods, as its controller reports them.
+/// A workload's pod counts, from its status.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ReplicaCounts {
     /// The revision of its template.
     pub revision: String,
-    /// True if the numbers are about its present template.
+    /// True if the controller has observed the current template.
     pub is_current: bool,
     /// True if it is a Job. Its one replica is available once it has succeeded.
     pub is_job: bool,
@@ -22,7 +22,7 @@ pub struct ReplicaCounts {
     pub updated: u32,
     /// The number of pods of any revision that have been healthy for long enough.
     pub available: u32,
-    /// The reason why a Job has failed for good.
+    /// The reason a Job failed permanently.
     pub failure: Option<String>,
 }
 
@@ -72,7 +72,7 @@ impl ReplicaCounts {
         self.is_uniform() && self.available >= self.desired
     }
 
-    /// Returns the number of pods with its present template that are certainly healthy.
+    /// Returns a lower bound on the number of healthy updated pods.
     pub const fn healthy_new(&self) -> u32 {
         if self.is_current { self.updated.saturating_add(self.available).saturating_sub(self.present) } else { 0 }
     }
