@@ -15,8 +15,8 @@ use crate::report::Report;
 use crate::session::Session;
 use crate::value::{Builtin, ComponentRef, Placeholder};
 
-/// A value that was given to a call, or a part of such a value. Its methods read it as a certain type. If the value
-/// does not fit, they report the error and return `None`.
+/// An argument of a call, or a value nested in one. Its methods convert it to a Rust type; on a mismatch they report a diagnostic and
+/// return `None`.
 pub(crate) struct Arg<'c, 'v> {
     session: &'c Session<'c>,
     site: &'c Rc<CallSite>,
@@ -169,7 +169,7 @@ impl<'c, 'v> Arg<'c, 'v> {
         }
     }
 
-    /// Reads one of a few words.
+    /// Reads a string from a fixed set of choices.
     pub(crate) fn choice<T: Copy>(&self, choices: &[(&str, T)]) -> Option<T> {
         let known: Vec<String> = choices.iter().map(|(word, _)| format!("{word:?}")).collect();
         let known = match known.split_last() {

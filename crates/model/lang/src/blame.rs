@@ -1,4 +1,4 @@
-//! Tracing of the spec's problems back to the text that caused them.
+//! Maps spec validation errors back to source locations.
 
 use std::rc::Rc;
 
@@ -69,7 +69,7 @@ fn problem_source<'a>(declarations: &'a Declarations, path: &'a str) -> Option<P
     }
 }
 
-/// True if the problem may be a mere consequence of something invalid that is already reported.
+/// True if the problem may be a cascading effect of an error that was already reported.
 fn is_cascading_error(declarations: &Declarations, kind: Option<Kind>, origin: &Origin, field: &str) -> bool {
     let broken = |fields: &[&str]| fields.iter().any(|field| origin.broken.contains(field));
     let of_machines =
@@ -147,7 +147,8 @@ fn key_or_value(field: &str, key: &str, problem: &Problem) -> Step {
     if field == "env" && about_key { Step::Key(key.to_owned()) } else { Step::Value(key.to_owned()) }
 }
 
-/// Extracts a clue from a problem's message: a quoted word, a `$NAME`, or the name of a parameter at its start.
+/// Extracts a clue from a problem's message: its first quoted word, a `$NAME`, or a leading parameter name. Rewording a validation message
+/// can therefore move the underline.
 fn clue(message: &str) -> Option<Clue> {
     if message.starts_with("a lone \"$\"") || message.starts_with("\"${\" without") {
         return Some(Clue::Malformed);

@@ -3,7 +3,7 @@ use std::rc::Rc;
 use starlark::codemap::FileSpan;
 use starlark::eval::Evaluator;
 
-/// The place where a function of the language was called.
+/// The source location of a call to a builtin.
 #[derive(Debug, PartialEq, Eq, Hash)]
 pub(crate) struct CallSite {
     /// The call itself.

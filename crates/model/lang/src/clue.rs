@@ -4,7 +4,7 @@ use starlark::syntax::ast::{AstExpr, AstLiteral, ExprP};
 
 use crate::call_syntax::CallSyntax;
 
-/// A description of the text that a problem is about, for problems whose path does not lead far enough.
+/// A search pattern that narrows a diagnostic's span when the problem's path is not precise enough.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Clue {
     /// A string that equals this word or else contains it, or the value of an argument with this name.

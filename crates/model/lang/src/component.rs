@@ -7,7 +7,7 @@ use icefield_spec::{
 
 use crate::functions::route::AnyRoute;
 
-/// A value that one function of the language makes for an argument of another.
+/// A value returned by one builtin for use as an argument of another, such as `http()` or `volume()`.
 #[derive(Debug, Clone)]
 pub(crate) enum Component {
     Run(Run),
@@ -36,7 +36,7 @@ pub(crate) enum Component {
     File(String, Box<ConfigFile>),
     /// A signal, with the processes that it goes to if the declaration says so.
     Signal(StopSignal, Option<StopTarget>),
-    /// The restarts of a replica, or of one whose file has changed if nothing else was declared.
+    /// A restart policy; with default values, also the reload action of a file.
     Restart(RestartPolicy),
     Process(Box<ProcessSettings>),
     Package(Package),
@@ -52,12 +52,12 @@ pub(crate) enum Component {
     Acme(Acme),
     Cloud(Box<CloudMachine>),
     Wsl(Wsl),
-    /// The part that a pool plays in Kubernetes, and the base that a control plane begins with.
+    /// A pool's Kubernetes role, and the base that a control plane extends.
     Kubernetes(KubernetesRole, Option<Name>),
     Auto(Box<crate::functions::auto::Auto>),
 }
 
-/// Nix code. It comes from a file, whose path is relative to the root file's directory, or is written in the declaration.
+/// Nix code, either inline or from a file relative to the project directory.
 #[derive(Debug, Clone)]
 pub(crate) struct NixCode {
     pub(crate) module: NixModule,

@@ -1,6 +1,6 @@
 use serde::{Deserialize, Serialize};
 
-/// A message to the author of a file: an error, its place, and advice.
+/// An error or warning with its source location and a hint.
 ///
 /// It contains the line that it refers to, so it can be shown without the file, which may have changed since.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -1,4 +1,4 @@
-//! Changes of a file's text that the cluster proposes. Everything else in the file stays as its author wrote it.
+//! Applies recommended changes to Starlark source, preserving all other formatting.
 
 use std::ops::Range;
 
@@ -39,7 +39,7 @@ pub enum Edit {
 /// A token with its place in the text.
 type Placed = (usize, Token, usize);
 
-/// Returns `text` with a change; `None` if the text does not have the value written out, for example because it computes it.
+/// Returns `text` with a change applied; `None` if the value is not a literal.
 ///
 /// It works on tokens and needs no recursion, so any text is safe.
 pub fn edit(text: &str, change: &Edit) -> Option<String> {
@@ -102,7 +102,7 @@ fn from_argument<'a>(call: &'a [Placed], name: &str) -> Option<(&'a [Placed], &'
             Token::OpeningRound | Token::OpeningSquare | Token::OpeningCurly => depth += 1,
             Token::ClosingRound if depth == 0 => return Some(call.split_at(at)),
             Token::ClosingRound | Token::ClosingSquare | Token::ClosingCurly => depth = depth.checked_sub(1)?,
-            // The argument may be among those that it stands for.
+            // The argument may be hidden in `**kwargs`.
             Token::StarStar if depth == 0 => return None,
             Token::Identifier(found) if depth == 0 && found == name => return Some(call.split_at(at)),
             _ => {}

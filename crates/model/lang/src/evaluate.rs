@@ -114,7 +114,7 @@ fn validate(session: &Session<'_>, root: &str) {
     }
     let mut problems = match session.team {
         Some(team) => {
-            // Of the others, a team knows only names and ports.
+            // A team only sees the names and ports of other stacks' services.
             let whole = team.whole(&declarations.spec);
             whole.validate_only(|name| whole.declared_by.get(name) == Some(&team.stack))
         }

@@ -48,7 +48,7 @@ use crate::call::Call;
 use crate::component::Component;
 use crate::docs::FunctionDoc;
 
-/// A function of the language.
+/// A builtin function.
 pub(crate) struct Function {
     pub(crate) doc: FunctionDoc,
     pub(crate) call: for<'c, 'v> fn(&mut Call<'c, 'v>) -> Outcome<'v>,
@@ -64,7 +64,7 @@ pub(crate) enum Outcome<'v> {
     Flag(bool),
     /// One of the call's own arguments.
     Given(Value<'v>),
-    /// A value that only Terraform will know.
+    /// A Terraform reference, whose value is only known after apply.
     Reference(icefield_infra::Reference),
     /// No valid value. The reason has been reported.
     Invalid,

@@ -1,4 +1,4 @@
-//! The declarations beside the spec, and the way from their errors to the text.
+//! Infrastructure declared outside the spec, and the mapping of its errors to source locations.
 
 use std::collections::HashMap;
 use std::rc::Rc;

@@ -24,7 +24,7 @@ pub struct Request {
     pub vars: BTreeMap<String, String>,
     /// The limits of the evaluation.
     pub limits: Limits,
-    /// The surroundings of the file, if it is a team's.
+    /// The team context, if the file is a team's stack.
     pub team: Option<TeamContext>,
 }
 
@@ -43,7 +43,7 @@ pub fn evaluate_isolated(worker: Command, request: &Request) -> Evaluation {
     evaluation.unwrap_or_else(|failure| Evaluation::failed(&request.root, explain(&failure, &request.limits)))
 }
 
-/// Explains in the terms of a file why the worker did not answer.
+/// Converts a worker failure into a diagnostic for the file's author.
 fn explain(failure: &WorkerError, limits: &Limits) -> Diagnostic {
     let (message, help) = match failure {
         WorkerError::OutOfMemory => return out_of_memory(limits.memory),

@@ -239,7 +239,7 @@ impl<'a> Modules<'a> {
                 // The interpreter consumes the syntax tree, which is needed again to continue after a failure.
                 let tree = ast.clone();
                 if let Err(error) = self.evaluate(&module, ast, &extra, loaded) {
-                    // Mistakes in load() were already reported before anything ran.
+                    // Errors in load() were already reported before anything ran.
                     if !is_about_load(&error) {
                         self.session.diagnose(diagnose(self.session, &error));
                     }

@@ -9,7 +9,7 @@ use starlark::any::ProvidesStaticType;
 use starlark::starlark_simple_value;
 use starlark::values::{Heap, StarlarkPagable, StarlarkValue, Value, starlark_value};
 
-/// A [`Reference`] in its written form. It has any attribute and any index, and becomes a part of a text that it is added to.
+/// A Terraform [`Reference`] as a Starlark value. It supports any attribute or index, and string concatenation.
 #[derive(Debug, ProvidesStaticType, StarlarkPagable, Allocative)]
 pub(crate) struct ReferenceValue {
     pub(crate) text: String,
@@ -21,7 +21,7 @@ impl ReferenceValue {
         heap.alloc(Self { text: reference.to_string() })
     }
 
-    /// Returns the text of a text or of a reference.
+    /// Returns the content of a string or a reference.
     pub(crate) fn text_of(value: Value<'_>) -> Option<&str> {
         value.unpack_str().or_else(|| Self::from_value(value).map(|reference| reference.text.as_str()))
     }

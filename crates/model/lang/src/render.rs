@@ -3,7 +3,7 @@ use annotate_snippets::{AnnotationKind, Element, Group, Level as Title, Origin, 
 use crate::{Diagnostic, Level, Note, Place};
 
 impl Diagnostic {
-    /// Formats the diagnostic for people: message, place, underlined text, help and notes. There is no final newline.
+    /// Renders the diagnostic: message, location, source snippet, help and notes, without a trailing newline.
     pub fn render(&self, colour: bool) -> String {
         let renderer = if colour { Renderer::styled() } else { Renderer::plain() };
         let title = match self.level {

@@ -17,7 +17,7 @@ pub(crate) struct Session<'a> {
     pub(crate) loader: &'a dyn Loader,
     pub(crate) vars: &'a BTreeMap<String, String>,
     pub(crate) limits: &'a Limits,
-    /// The surroundings of a team's file; `None` for the file of a whole cluster.
+    /// The team context; `None` when evaluating a whole cluster's file.
     pub(crate) team: Option<&'a TeamContext>,
     pub(crate) sources: RefCell<BTreeMap<String, Rc<Source>>>,
     /// Every file that was requested, readable or not, in order.

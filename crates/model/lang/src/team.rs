@@ -2,10 +2,10 @@ use icefield_infra::Infrastructure;
 use icefield_spec::{StackName, Name, Spec};
 use serde::{Deserialize, Serialize};
 
-/// The surroundings of a team's file, which declares only a part of a cluster.
+/// The context for evaluating a team's stack, which covers only part of a cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub struct TeamContext {
-    /// The stack that the file is.
+    /// The stack that the file defines.
     pub stack: StackName,
     /// The namespace of everything in the file.
     pub namespace: Name,
@@ -26,8 +26,8 @@ impl TeamContext {
     }
 }
 
-/// Returns a note about the stacks in a team's file that only the fleet's may have. They are no error: with them, the
-/// same file runs under `icefield dev`.
+/// Returns a note about fleet-only declarations in a team's file. They are ignored rather than rejected, so that the same file works with
+/// `icefield dev`.
 pub(crate) fn ignored_note(file: &Spec, infrastructure: &Infrastructure) -> Option<String> {
     let kinds = [
         ("node()", !file.nodes.is_empty()),

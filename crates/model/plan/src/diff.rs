@@ -32,11 +32,11 @@ pub enum ReplicaChange {
     Removed,
     /// The replica has another revision.
     Revised,
-    /// The replica has the same revision and other ports.
+    /// Only the replica's ports changed.
     Rewired,
-    /// The replica has the same revision and ports, and other volumes.
+    /// The replica's volumes changed, but not its revision or ports.
     Remounted,
-    /// The replica has another process, because a user requested a restart between the two configs.
+    /// A user requested a restart between the two configs.
     Restarted,
 }
 

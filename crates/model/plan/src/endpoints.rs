@@ -22,7 +22,7 @@ pub struct Endpoint {
     /// The protocols of those ports that are not for both TCP and UDP.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub protocols: BTreeMap<Name, Protocols>,
-    /// The zone of its node. Only nodes with a proxy are told.
+    /// The zone of its node. Only sent to nodes with a proxy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
     /// Its share of the service's requests, relative to the weights of the others. Absent while all have the same.

@@ -7,11 +7,11 @@ use serde::{Deserialize, Serialize};
 
 use crate::{GenerationNumber, NodeConfig};
 
-/// A numbered and hashed node config, which an agent carries out.
+/// A numbered and hashed node config for an agent to apply.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Generation {
-    /// The generation's number. It rises with each change of this node's config, and an agent refuses a lower number than its own.
+    /// The generation number. It increases with every change to the node's config, and agents reject older ones.
     pub number: GenerationNumber,
     /// The config's content hash.
     pub hash: Revision,
@@ -25,7 +25,7 @@ impl Generation {
         Self { number, hash: config.hash(), config }
     }
 
-    /// The header of a request for a generation in which an agent names the units that it has.
+    /// The request header in which an agent lists the units it already has.
     pub const KNOWN_UNITS: &str = "icefield-known-units";
 
     /// Returns the value of [`Self::KNOWN_UNITS`] for an agent with this generation: the short revisions of its first 200 units.
@@ -39,7 +39,7 @@ impl Generation {
         self.config.units.retain(|revision, _| !known.contains(revision.short().as_str()));
     }
 
-    /// Takes the units that were left out from `before`. Returns `None` if the result is not the config that the hash names.
+    /// Restores the omitted units from `before`. Returns `None` if the result does not match the hash.
     pub fn completed(mut self, before: &Self) -> Option<Self> {
         let sent = self.config.units.len();
         for planned in self.config.replicas.values() {

@@ -1,7 +1,7 @@
-//! Node configs: everything one node must have, as data. They connect placement decisions with the files and processes that carry them out.
+//! Node configs: the desired state of each node, compiled from the spec and the placement.
 //!
-//! A [`NodeConfig`] holds all that an agent or a target needs to bring a node to its desired state, and nothing else. A
-//! [`Generation`] is a config with its hash and a number that only rises.
+//! A [`NodeConfig`] holds exactly what an agent or compile target needs to bring a node to its desired state. A [`Generation`] adds a
+//! content hash and a monotonic number.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type))]
 

@@ -14,7 +14,7 @@ use crate::{PlannedMesh, PlannedVolume, VolumeFetch, VolumeId, VolumeSend};
 /// The schema version of node configs. An agent refuses a config with any other.
 pub const NODE_CONFIG_SCHEMA: u32 = 1;
 
-/// Everything one node must have. Equal configs have equal JSON and therefore equal hashes.
+/// The desired state of one node. Equal configs have equal JSON and therefore equal hashes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NodeConfig {
@@ -70,13 +70,13 @@ pub struct NodeConfig {
     pub receiver: Option<GpsReceiver>,
 }
 
-/// The part of a gateway that changes while its replicas keep running.
+/// The hot-reloadable config of a gateway.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct PlannedGateway {
     /// The routes, with the full names of their services.
     pub gateway: Arc<Gateway>,
-    /// The newest version of each of its secrets that exists, also of the one with the certificates from ACME.
+    /// The latest version of each existing secret it uses, including the one with ACME certificates.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub secrets: BTreeMap<Name, SecretVersion>,
 }
@@ -131,11 +131,10 @@ pub struct PlannedReplica {
     /// The number of the last requested restart, or 0 if there was none. A process with a lower number is replaced.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub restart: u64,
-    /// The services that the unit uses under another name than their full one, by that name. A unit that uses `db` gets
-    /// the service `shop/db` if it runs in the namespace `shop`.
+    /// Maps the unit's short service references to full names: `db` resolves to `shop/db` in the namespace `shop`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub uses: BTreeMap<ServiceRef, ServiceName>,
-    /// The CPU and the memory that the replica has instead of its unit's, if the cluster chooses them. They change while it runs.
+    /// The CPU and memory set by vertical autoscaling, overriding the unit's. They can change while the replica runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<Size>,
 }

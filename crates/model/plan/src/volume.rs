@@ -98,7 +98,7 @@ pub struct PlannedVolume {
     pub preparation: Option<Preparation>,
 }
 
-/// A step that gives a copy its planned epoch. Each can be repeated.
+/// An idempotent step that brings a copy to its planned epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Preparation {

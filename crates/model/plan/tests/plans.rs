@@ -1,4 +1,4 @@
-//! Properties that hold for the plans of any spec and placement.
+//! Properties of the node configs for any spec and placement.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -43,7 +43,7 @@ fn assignment(spec: &Spec, service: &str, node: &str, port: Option<u16>) -> Assi
     Assignment { node: name(node), revision: spec.services[service].revision(), ports }
 }
 
-/// Makes the plans of all nodes from `(service, index, node, port)`.
+/// Compiles all node configs from `(service, index, node, port)`.
 fn plans(spec: &Spec, placed: &[(&str, u32, &str, Option<u16>)]) -> Vec<NodeConfig> {
     let placement: Placement = placed
         .iter()

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use crate::{Allow, Dependency, NotFound, Rules, ServiceIndex, ServiceName, ServicePattern, ServiceRef, Spec, Unit};
 
-/// A spec with everything that its declarations take from each other: the full names of the services that rules, routes and
-/// dependencies name, and the fixed ports of the services that units use.
+/// A spec with cross-references resolved: full service names in rules, routes and dependencies, and the fixed ports of the services that
+/// units use.
 ///
 /// These ports are part of a unit's revision. So whatever compares revisions or places replicas needs this type, which only
 /// [`Spec::resolve`] returns.

@@ -11,7 +11,7 @@ use crate::{
 /// The version of the spec's format that this code reads and writes.
 pub const SCHEMA_VERSION: u32 = 1;
 
-/// The complete declaration of a cluster.
+/// The complete desired state of a cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Spec {
@@ -19,7 +19,7 @@ pub struct Spec {
     pub schema: u32,
     /// The cluster's name.
     pub cluster: Name,
-    /// The time that a node may be silent before it is declared lost. The default is the shortest lease.
+    /// The time a node may miss heartbeats before it is marked lost. Defaults to the minimum lease.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease: Option<Millis>,
     /// Bases by name.
@@ -55,7 +55,7 @@ pub struct Spec {
     /// The settings of the mesh, if there is one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mesh: Option<Box<Mesh>>,
-    /// The declaration of each service, job and log sink that is not the fleet's. The cluster fills this in.
+    /// The stack that owns each service, job and log sink outside the fleet's stack. Set by the cluster.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub declared_by: BTreeMap<ServiceName, StackName>,
 }

@@ -24,7 +24,7 @@ pub(crate) fn likely_unit<'a>(given: &str, known: &[&'a str]) -> Option<&'a str>
     let find = |is: &dyn Fn(&str) -> bool| known.iter().find(|unit| is(&unit.to_ascii_lowercase())).copied();
     let other_case = find(&|unit| unit == given);
     let shortened = || find(&|unit| unit.starts_with(&given));
-    // Milliseconds are no minutes.
+    // Do not suggest `m` for "milliseconds".
     let spelt_out = || find(&|unit| unit.len() == 1 && given.starts_with(unit) && !given.starts_with("mil"));
     other_case.or_else(shortened).or_else(spelt_out)
 }

@@ -50,8 +50,8 @@ impl Spec {
         self.validate_only(|_| true)
     }
 
-    /// Validates the spec after a change of one declaration, or of the fleet's if `part` is `None`. The other declarations of teams
-    /// were valid when they were applied. Their references may dangle now, which must not block this change.
+    /// Validates the spec after a change to one stack (the fleet's if `part` is `None`). Other teams' stacks were valid when applied; their
+    /// references may now dangle, which must not block this change.
     pub fn validate_change_of(&self, part: Option<&StackName>) -> Problems {
         self.validate_only(|name| self.declared_by.get(name).is_none_or(|owner| Some(owner) == part))
     }

@@ -126,8 +126,8 @@ pub(super) fn replicas(arg: &Arg<'_, '_>) -> Option<Autoscale> {
     })
 }
 
-/// Reads `auto()` as an amount of a resource. Returns the amount to begin with, its bounds, and the length of a day. Defaults give way to
-/// what is written.
+/// Reads `auto()` for CPU or memory. Returns the initial size, the bounds and the seasonality period. Default bounds widen to include
+/// explicit values.
 pub(super) fn amount<T>(arg: &Arg<'_, '_>, [default_min, default_start, default_max]: [T; 3]) -> Option<(T, Bounds<T>, Millis)>
 where
     T: FromStr<Err: Display> + Ord + Copy,

@@ -208,7 +208,7 @@ fn mount(target: &str, arg: &Arg<'_, '_>) -> Option<ContainerMount> {
     }
 }
 
-/// Reads the numbers that ports have within a container or a virtual machine.
+/// Reads the container or guest port numbers.
 pub(super) fn published(arg: &Arg<'_, '_>) -> Option<BTreeMap<Name, u16>> {
     let entries = arg.entries(|name, value| value.key(name).as_name(name).zip(value.integer(1, u16::MAX.into())))?;
     Some(entries.into_iter().map(|(_, port)| port).collect())

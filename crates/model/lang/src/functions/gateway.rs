@@ -80,7 +80,7 @@ pub(crate) static GATEWAY: Function = Function {
         let cpu = call.field_or("cpu", Cpu::from_millis(100), |arg| arg.cpu());
         let memory = call.field_or("memory", Bytes::new(256 << 20), |arg| arg.bytes());
         let port = ports.get_key_value(Gateway::HTTP).map(|(name, _)| name.clone());
-        // Nobody finds a gateway by discovery, so waiting for that would only make a restart longer.
+        // Clients do not reach gateways through service discovery, so a drain period would only slow down restarts.
         let health = port.map(|port| Health::new(Probe::Tcp { port }));
         let drain = Millis::new(0);
         let public = ports.keys().cloned().collect();

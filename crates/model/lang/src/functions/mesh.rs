@@ -78,7 +78,7 @@ pub(crate) static MESH: Function = Function {
             Unit { ports: ports.collect(), health, drain: Millis::new(0), ..Unit::new(Run::Mesh {}, cpu, memory) };
         let proxy = Service {
             daemon: true,
-            // The other replicas of a node are of no use without it.
+            // The node's other replicas depend on the proxy.
             priority: *Service::PRIORITIES.end(),
             update: Update { deadline: Update::default().deadline_for(&unit), ..Update::default() },
             ..Service::new(0, unit)
@@ -139,9 +139,9 @@ pub(crate) struct UnresolvedRule {
     origin: Origin,
 }
 
-/// Gives each rule to its service, and lets the proxy run on all machines.
+/// Attaches each rule to its service, and makes the proxy eligible for every node.
 pub(crate) fn complete_mesh(session: &Session<'_>) {
-    /// The most rules that look through all services. A file with more must name their services in full.
+    /// The maximum number of rules with unqualified service names, each of which scans all services.
     const SEARCHES: usize = 2_000;
     let declarations = &mut *session.declarations.borrow_mut();
     let mut searches = 0;

@@ -86,7 +86,7 @@ pub(crate) struct UnresolvedObjective {
 /// Gives each objective to its service.
 pub(crate) fn attach_objectives(session: &Session<'_>) {
     let declarations = &mut *session.declarations.borrow_mut();
-    // More than the limit is refused anyway, and each one takes a look at all services.
+    // Validation rejects anything over the limit anyway, and each SLO scans all services.
     for UnresolvedObjective { name, service, place, objective } in
         std::mem::take(&mut declarations.objectives).into_iter().take(Objective::MAX_TOTAL + 1)
     {

@@ -34,7 +34,7 @@ pub(crate) static RESTART: Function = Function {
         let longest = call.field("max_backoff", |arg| arg.millis());
         let policy = RestartPolicy {
             backoff: backoff.unwrap_or(RestartPolicy::default_backoff()),
-            // A backoff that is longer than the default of the longest one needs no second argument.
+            // Raise the default maximum to the initial backoff, so that a long backoff needs no second argument.
             max_backoff: longest.unwrap_or(RestartPolicy::default_max_backoff().max(backoff.unwrap_or_default())),
             attempts: call.field("attempts", |arg| arg.integer(0, i64::from(RestartPolicy::MAX_ATTEMPTS))),
         };

@@ -216,7 +216,7 @@ pub(super) fn text(arg: &Arg<'_, '_>) -> Option<String> {
 
 /// Reads a dictionary of JSON values, references and secrets.
 pub(super) fn settings(arg: &Arg<'_, '_>) -> Option<Settings> {
-    // Lists that hold each other twice are small in the file, and huge as JSON.
+    // Nested lists that share elements expand exponentially in JSON ("billion laughs").
     const MAX_VALUES: usize = 100_000;
     let values = Cell::new(0);
     let special = |value: &Arg<'_, '_>| {

@@ -50,7 +50,7 @@ fn var<'v>(call: &mut Call<'_, 'v>) -> Outcome<'v> {
     }
 }
 
-/// Returns the variables that the file of a team has without anybody setting them.
+/// Returns the value of a variable that is predefined in team stacks.
 fn of_team<'a>(team: &'a TeamContext, name: &str) -> Option<&'a str> {
     match name {
         "environment" => Some(team.stack.branch.as_ref().map_or("production", Name::as_str)),

@@ -29,8 +29,7 @@ pub struct Base {
     /// Colmena hive is `".#colmena.web"`, or `"./hive.nix#web"`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub flake: Option<String>,
-    /// The root file system of another Linux that images are made of, instead of NixOS: a tar archive or a directory, relative
-    /// to the directory of the declaration.
+    /// A non-NixOS root file system to build images from: a tar archive or a directory, relative to the project directory.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub root: Option<String>,
     /// The format of the image that the nodes boot from; one of [`Base::IMAGE_FORMATS`]. It gives the system its file systems and

@@ -26,10 +26,10 @@ pub struct Machine {
     /// has joined.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub detect_memory: bool,
-    /// Other resources that replicas may need, by name: `gpu`, `disk`.
+    /// Extended resources by name, such as `gpu` or `disk`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub resources: BTreeMap<String, Amount>,
-    /// The part of these resources that is kept free.
+    /// The capacity held back from scheduling.
     #[serde(default, skip_serializing_if = "Reserve::is_empty")]
     pub reserve: Reserve,
     /// Taints. Only services that tolerate all of them are placed on the machine.

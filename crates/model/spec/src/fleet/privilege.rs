@@ -2,7 +2,7 @@ use std::fmt;
 
 use crate::{Capability, Name, Revision, SystemGroup, SystemUser};
 
-/// A right that a service asks for, and that the operator of a node must allow there.
+/// A privilege that a service requests and the node's operator must allow.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Privilege {
     /// To run as this user.

@@ -5,21 +5,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Bytes, Cpu, Millis, Name, NixModule};
 
-/// The operator's rules for what is pushed to the cluster or pulled by it.
+/// Quotas and limits for `git push` and GitOps deployments.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct PushPolicy {
     /// The most repositories that one user may create.
     pub repositories: u32,
-    /// The most bytes that one user's pushes may take up, over all repositories.
+    /// The storage quota per user, across all repositories.
     pub storage: Bytes,
     /// The most declarations of one team. Each branch has one.
     pub stacks: u32,
-    /// The longest time that the build of a branch may take.
+    /// The build timeout.
     pub build_time: Millis,
-    /// The most memory of a build's processes together.
+    /// The memory limit of a build, across all its processes.
     pub build_memory: Bytes,
-    /// The most disk space of a repository's builds, with what they keep for the next one.
+    /// The disk quota for a repository's builds, including their cache.
     pub build_disk: Bytes,
     /// The most processes and threads of a build.
     pub build_processes: u32,

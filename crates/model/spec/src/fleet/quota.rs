@@ -22,8 +22,7 @@ pub struct Quota {
     /// The limits on other resources that nodes declare.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub resources: BTreeMap<String, Amount>,
-    /// The highest priority that a service or job of the namespace may have. Replicas with lower priority give way to
-    /// it, including those of other namespaces.
+    /// The highest priority allowed in the namespace. Priorities preempt across namespaces.
     #[serde(skip_serializing_if = "is_zero")]
     pub max_priority: i32,
     /// The space for its packages and images on each server. The default is 20 GiB.
@@ -38,8 +37,8 @@ pub struct Quota {
     /// True if its deployers may use NixOS modules, and the users, groups and capabilities that nodes allow.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub privileged: bool,
-    /// The team whose declarations have brought the namespace into being, if the fleet does not declare it. Its replicas count
-    /// towards the limits of that team's namespace. The cluster fills this in.
+    /// The team whose stacks implicitly created the namespace, if the fleet does not declare it. Its replicas count towards that team's
+    /// quota. Set by the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub team: Option<Name>,
 }

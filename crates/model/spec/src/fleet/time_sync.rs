@@ -1,4 +1,4 @@
-//! The sources of the nodes' time, and the grades of their clocks.
+//! Time sources and clock accuracy grades.
 
 use ipnet::IpNet;
 use schemars::JsonSchema;
@@ -9,7 +9,7 @@ use crate::{FleetNode, Millis, Nanos, Spec};
 /// The label whose value is the grade of a node's clock, in nanoseconds. A file writes it as `"clock": at_most("1ms")`.
 pub const CLOCK_LABEL: &str = "clock-error-ns";
 
-/// The largest change of a clock's rate that error bounds allow for, in parts per million.
+/// The maximum clock drift that error bounds assume, in parts per million.
 pub const MAX_DRIFT_PPM: u64 = 5;
 
 /// Returns the grade of a clock with this error bound: the next of 100ns, 200ns, 500ns, 1us, … 100s, or `None` beyond that.
@@ -35,7 +35,7 @@ pub enum TimeSync {
     Ntp {
         /// The servers; at least one.
         servers: Vec<String>,
-        /// The longest time between two requests to a server. Without it, chrony chooses 64 to 1,024 seconds.
+        /// The maximum poll interval. By default chrony chooses 64 to 1,024 seconds.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         interval: Option<Millis>,
     },
@@ -53,15 +53,15 @@ pub struct Ptp {
     pub interface: String,
     /// The number of the domain.
     pub domain: u8,
-    /// True if the interface takes time stamps itself, with a clock of its own.
+    /// True to use hardware timestamping.
     pub hardware: bool,
     /// True for the profile of IEEE 802.1AS instead of UDP.
     pub gptp: bool,
-    /// The largest error of the grandmaster and the path together. PTP does not tell it.
+    /// The maximum combined error of the grandmaster and the network path, which PTP does not report.
     pub accuracy: Nanos,
 }
 
-/// A satellite receiver, and the ways in which its node passes the time on.
+/// A GNSS time source, and how its node serves time to others.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Gps {
@@ -70,12 +70,12 @@ pub struct Gps {
     /// The source of its pulse per second, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pps: Option<Pulse>,
-    /// The longest time from the begin of a second until the receiver has reported it.
+    /// The maximum delay between the start of a second and the receiver's message for it.
     pub latency: Millis,
-    /// NTP servers that the receiver is compared with, and that stand in for it.
+    /// NTP servers used to cross-check the receiver and as a fallback.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub servers: Vec<String>,
-    /// The networks that may ask the node for the time by NTP.
+    /// The networks to serve NTP to.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(with = "Vec<String>")]
     pub serve_ntp: Vec<IpNet>,
@@ -90,7 +90,7 @@ pub struct Gps {
 pub struct GpsReceiver {
     /// The path of the device.
     pub device: String,
-    /// The speed of the line, in bits per second.
+    /// The baud rate.
     pub baud: u32,
     /// True if gpsd reads the line wherever it is installed. Otherwise the agent does.
     pub gpsd: bool,

@@ -5,7 +5,7 @@ use std::str::FromStr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The number of one value of a secret.
+/// The version of a secret.
 ///
 /// All secrets of a cluster share one sequence, so that a number names one value of one secret. The first is 1; the
 /// default, 0, stands for none.

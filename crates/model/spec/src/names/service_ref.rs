@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{InvalidName, Name, ServiceName};
 
-/// The way in which a declaration names a service: `web`, or `shop/web` for one of another namespace.
+/// A reference to a service, as written in a spec: `web`, or `shop/web` for another namespace.
 ///
 /// The meaning of `web` depends on the namespace of the declaration. [`ServiceIndex::find`] returns it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, JsonSchema)]
@@ -30,7 +30,7 @@ impl ServiceRef {
         self.0.to_env_name()
     }
 
-    /// Returns the service of exactly this name, which is the meaning wherever no nearer service has the name.
+    /// Returns the reference as a full name, without resolving it against a namespace.
     pub fn literal(&self) -> &ServiceName {
         &self.0
     }
@@ -106,10 +106,9 @@ impl<'a> ServiceIndex<'a> {
         index
     }
 
-    /// Finds what `written` stands for, seen from `namespace`. With a namespace in it, it stands for exactly that
-    /// service. Otherwise it is the one of the own namespace, else the one without a namespace. From outside all
-    /// namespaces, it may also be the only one of that name in any. A tenant's short name never leads to another tenant, who could
-    /// otherwise capture it or make it ambiguous.
+    /// Resolves `written` from within `namespace`. A qualified name matches exactly. A short name matches the same namespace first, then
+    /// services without a namespace. From outside any namespace, it also matches a name that is unique cluster-wide. A tenant's short name
+    /// never resolves to another tenant, who could otherwise hijack it or make it ambiguous.
     ///
     /// # Errors
     /// There is none, or several other namespaces have one.

@@ -15,7 +15,7 @@ pub struct RepositoryName {
     pub name: Option<Name>,
 }
 
-/// The name of a stack beside the fleet's: a repository's name, followed by `@staging` for a branch other than `main`.
+/// The name of a team's stack: a repository name, followed by `@staging` for a branch other than `main`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StackName {
     /// The repository, which need not exist.
@@ -46,7 +46,7 @@ impl StackName {
         *self.team() == namespace || self.namespace().is_ok_and(|own| own == namespace)
     }
 
-    /// Words a stack for messages; `None` is the fleet's.
+    /// Describes a stack for messages; `None` is the fleet's.
     pub fn describe(stack: Option<&Self>) -> String {
         stack.map_or_else(|| "the fleet's stack".into(), |name| format!("the stack {name}"))
     }
@@ -92,7 +92,7 @@ impl fmt::Display for StackName {
     }
 }
 
-/// Makes a type a string in JSON.
+/// Implements serialization as a JSON string.
 macro_rules! as_text {
     ($type:ident, $description:literal) => {
         impl Serialize for $type {

@@ -73,7 +73,8 @@ impl Spec {
             for used in &unit.uses {
                 let service = index.find(used, user.namespace()).ok();
                 let current = service.and_then(|service| all.get(service));
-                // One declaration's change must not restart another's replicas, so these stay as they were at the user's last apply.
+                // A change to one stack must not restart another's replicas, so these ports stay pinned until the dependent stack is
+                // applied again.
                 let is_pinned = part_of(user).is_some()
                     && service.is_none_or(|service| service.namespace().is_some() && part_of(service) != part_of(user));
                 let ports =

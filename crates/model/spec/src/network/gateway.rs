@@ -1,4 +1,4 @@
-//! Gateways: the way in for requests from outside the cluster.
+//! Gateways: ingress for traffic from outside the cluster.
 //!
 //! A gateway is a daemon whose program is [`crate::Run::Gateway`]. Its routes are not part of its unit, so changing them restarts
 //! nothing.
@@ -15,7 +15,7 @@ use crate::{Backend, IpRange, Name, Port, Route, RouteAction, RouteAuth, Service
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Gateway {
-    /// The routes for HTTP. The most specific one takes a request, so their order does not matter.
+    /// The HTTP routes. The most specific match wins, so order does not matter.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub routes: Vec<Route>,
     /// The routes for TCP and UDP, by the name of the gateway's port.
@@ -27,13 +27,13 @@ pub struct Gateway {
     /// True if requests without TLS are served although there is [`Self::tls`]. Otherwise they are redirected.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub allow_http: bool,
-    /// The load balancers in front of the gateway. Only their `X-Forwarded-For` and `X-Forwarded-Proto` are believed.
+    /// The load balancers whose `X-Forwarded-For` and `X-Forwarded-Proto` headers are trusted.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(with = "Vec<String>")]
     pub trusted_proxies: Vec<IpRange>,
-    /// The most open connections of each replica. One client gets a quarter of them.
+    /// The connection limit per replica. A single client may use a quarter of it.
     pub connections: u32,
-    /// True if each request becomes a line of the gateway's output.
+    /// True to write an access log.
     pub access_log: bool,
 }
 
@@ -56,11 +56,11 @@ pub enum GatewayTls {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Acme {
-    /// The address that the CA may write to.
+    /// The contact email of the ACME account.
     pub email: String,
     /// The URL of the CA's directory.
     pub directory: String,
-    /// The proof that the cluster controls a host name.
+    /// The challenge type.
     pub challenge: AcmeChallenge,
 }
 
@@ -79,7 +79,7 @@ pub enum AcmeChallenge {
 impl Acme {
     /// The directory of Let's Encrypt.
     pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
-    /// The name of the secret with the cluster's accounts, and the beginning of the names of those with certificates.
+    /// The name of the secret with the ACME accounts, and the name prefix of the certificate secrets.
     pub const SECRET: &str = "icefield-acme";
     /// The most host names of one gateway. All their certificates are one secret.
     pub const MAX_HOSTS: usize = 100;

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ServiceName;
 
-/// The file in which a gateway tells its agent of its requests.
+/// The request counters that a gateway reports to its agent through a file.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct GatewayReport {
     /// The start of the worker process, in milliseconds since 1970. Each worker counts from zero.

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-/// The IPv4 networks in which clouds hand out a machine's credentials: link-local for most, then Alibaba's and Azure's.
+/// The IPv4 networks of cloud metadata services, which expose instance credentials: link-local, Alibaba's and Azure's.
 pub const CLOUD_METADATA_NETWORKS: [&str; 3] = ["169.254.0.0/16", "100.100.100.200", "168.63.129.16"];
 
 /// The address of a machine: an IP address or a host name (RFC 1123, plus `_`, which some networks use).

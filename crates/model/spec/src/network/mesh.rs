@@ -1,4 +1,4 @@
-//! The mesh: encrypted connections between services, and the rules for who may call whom.
+//! The service mesh: mTLS between services, and authorization rules.
 //!
 //! Its proxy is a daemon whose program is [`Run::Mesh`]. Neither the settings nor the rules are part of a unit, so changing them
 //! restarts nothing.
@@ -30,19 +30,19 @@ pub struct Mesh {
     pub exclude: BTreeSet<ServiceName>,
 }
 
-/// The permission of one service or job to call the service that has the rule.
+/// An authorization rule that lets one service or job call the service it is attached to.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Allow {
     /// The caller. A name without a namespace means that of the called service, if it has such a service or job.
     pub caller: ServiceName,
-    /// The only port that it may call.
+    /// Restricts the rule to this port.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub port: Option<Name>,
-    /// The only methods of HTTP that it may use; all if empty.
+    /// The allowed HTTP methods; all if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub methods: Vec<String>,
-    /// The only paths that it may ask for, written like those of routes; all if empty.
+    /// The allowed path patterns, in route syntax; all if empty.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub paths: Vec<String>,
 }
@@ -66,7 +66,7 @@ pub struct DeniedCall {
     pub service: ServiceName,
     /// A narrow rule that would allow the call.
     pub rule: Allow,
-    /// A hash of the mode and the rules that it has met. The same call is reported again once they change.
+    /// A hash of the mode and rules that denied the call. The call is reported again when they change.
     pub under: Revision,
 }
 
@@ -76,7 +76,7 @@ pub struct DeniedCall {
 pub struct MeshTarget {
     /// Its ports, with the numbers of the fixed ones.
     pub ports: BTreeMap<Name, Option<u16>>,
-    /// True if the proxy chooses a replica for each request. Otherwise callers choose one for each connection.
+    /// True if the proxy load-balances each request. Otherwise callers pick a replica per connection.
     pub is_balanced: bool,
     /// True if the proxy prefers the replicas on its own node, because its traffic with a caller there is declared.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -88,7 +88,7 @@ impl Mesh {
     pub const NAME: &str = "mesh";
     /// The number of that port.
     pub const PORT: u16 = 7703;
-    /// The name of the port to which a node's firewall leads the connections of its replicas.
+    /// The name of the port that the node's firewall redirects outbound mesh connections to.
     pub const OUTBOUND: &str = "outbound";
     /// The number of that port.
     pub const OUTBOUND_PORT: u16 = 7704;
@@ -107,8 +107,8 @@ impl Allow {
         Self { caller, port: None, methods: Vec::new(), paths: Vec::new() }
     }
 
-    /// Returns what `caller` may send to a port of `service`, which has `rules`. A service without rules takes calls from its own
-    /// namespace and from outside of all namespaces, and each service takes its own.
+    /// Returns what `caller` may send to a port of `service` under `rules`. Without rules, a service accepts calls from its own namespace
+    /// and from services without one. A service may always call itself.
     pub fn permission(rules: &[Self], caller: &ServiceName, service: &ServiceName, port: &Name) -> Permission {
         let is_near = caller.namespace().is_none() || caller.namespace() == service.namespace();
         if caller == service || rules.is_empty() && is_near {

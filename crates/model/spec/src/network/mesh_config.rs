@@ -1,4 +1,4 @@
-//! The data that an agent and the proxy of the mesh hand to each other.
+//! The config and reports exchanged between an agent and the mesh proxy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -13,7 +13,7 @@ use crate::{Allow, DeniedCall, Name, ReplicaIndex, Revision, ServiceName};
 pub struct MeshConfig {
     /// The node's address, at which its replicas listen.
     pub address: String,
-    /// True if the node's firewall leads all connections for `targets` to one port. Otherwise the proxy listens at their addresses.
+    /// True if the firewall redirects all connections for `targets` to one port. Otherwise the proxy listens on their virtual IPs.
     pub is_redirected: bool,
     /// See [`crate::Mesh::report_only`].
     pub report_only: bool,
@@ -21,7 +21,7 @@ pub struct MeshConfig {
     pub authorities: String,
     /// The services and jobs on this node that call or are called.
     pub local: BTreeMap<ServiceName, LocalService>,
-    /// The addresses that stand for the services which they call.
+    /// The virtual IPs of the services that they call.
     pub targets: BTreeMap<ServiceName, MeshAddresses>,
 }
 
@@ -42,10 +42,10 @@ pub struct LocalService {
     pub directories: BTreeSet<PathBuf>,
 }
 
-/// The addresses that stand for a service on one node. They lead to that node's proxy.
+/// A service's node-local virtual IPs, which route to the node's proxy.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MeshAddresses {
-    /// The address for any replica. Those of single replicas follow it.
+    /// The service-wide virtual IP. Per-replica addresses follow it.
     pub first: Ipv4Addr,
     /// The number of replicas that have an address of their own.
     pub replicas: u32,
@@ -93,8 +93,8 @@ impl Flow {
 }
 
 impl MeshConfig {
-    /// Returns the address to which the firewall leads the connections of a user. It tells the proxy who calls, also when the caller
-    /// has closed its socket already. `None` if the number is too large for that.
+    /// Returns the address that the firewall redirects a UID's connections to. It identifies the caller to the proxy even after the caller
+    /// has closed its socket. `None` if the UID is too large to encode.
     pub fn address_of_user(user: u32) -> Option<Ipv4Addr> {
         const FIRST: u32 = Ipv4Addr::new(127, 128, 0, 1).to_bits();
         (user < (1 << 23) - 2).then(|| (FIRST + user).into())
@@ -102,7 +102,7 @@ impl MeshConfig {
 }
 
 impl MeshAddresses {
-    /// Returns the address that stands for a replica.
+    /// Returns a replica's virtual IP.
     pub fn of(&self, index: ReplicaIndex) -> Ipv4Addr {
         let offset = if self.is_balanced || index.get() >= self.replicas { 0 } else { index.get() + 1 };
         (self.first.to_bits() + offset).into()

@@ -49,7 +49,7 @@ impl Port {
         }
     }
 
-    /// Returns what a replica takes for this port if it gets `number`.
+    /// Returns the claim for this port when it is assigned `number`.
     pub const fn claim(self, number: u16) -> PortClaim {
         let protocols = match self {
             Self::Dynamic | Self::Fixed(_) => Protocols::Both,
@@ -59,7 +59,7 @@ impl Port {
         PortClaim { number, protocols }
     }
 
-    /// Returns what a replica takes for this port, or `None` for a dynamic port.
+    /// Returns the claim for a fixed port; `None` for a dynamic one.
     pub fn fixed_claim(self) -> Option<PortClaim> {
         self.number().map(|number| self.claim(number))
     }

@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Gateway, MeshConfig, Name, Timestamp};
 
-/// The content of the file that a proxy follows. It holds secrets, so it cannot be printed.
+/// The config file that a proxy watches. It contains secrets, so it does not implement `Debug`.
 #[derive(Default, Serialize, Deserialize)]
 pub struct ProxyConfig {
     /// The routes, with the full names of their services.
     pub gateway: Arc<Gateway>,
-    /// The secrets that the routes name. One that was removed, or is no text, is absent.
+    /// The secrets that the routes use. Deleted and non-UTF-8 secrets are omitted.
     pub secrets: BTreeMap<Name, String>,
     /// The results of ACME.
     pub issued: IssuedCertificates,
@@ -20,9 +20,9 @@ pub struct ProxyConfig {
     pub mesh: Option<MeshConfig>,
     /// The zone of the node.
     pub zone: Option<String>,
-    /// The path of the agent's program.
+    /// The path of the agent's binary.
     pub program: String,
-    /// A text that changes when that program is upgraded.
+    /// An opaque string that changes when that binary is upgraded.
     pub version: String,
 }
 
@@ -50,6 +50,6 @@ pub struct IssuedCertificate {
     pub pem: String,
     /// The URL of the CA's directory.
     pub directory: String,
-    /// The time at which two thirds of its life are over.
+    /// The renewal time, at two thirds of the certificate's lifetime.
     pub renew: Timestamp,
 }

@@ -9,21 +9,21 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Bytes, Gateway, Millis, Name, ServiceName};
 
-/// The treatment of the HTTP requests for a host and a path.
+/// An HTTP route for a host and path.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Route {
-    /// A host name in small letters, `*.` and a name for one more label, or nothing for any host.
+    /// A lowercase host name, a `*.` wildcard for one label, or empty for any host.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub host: String,
-    /// One path. With `/*` at its end, it is the path before that and everything below it.
+    /// An exact path, or a prefix if it ends in `/*`.
     pub path: String,
-    /// The source of the answer.
+    /// The action for matching requests.
     pub to: RouteAction,
-    /// The beginning of the path that the service does not get.
+    /// A path prefix to strip before forwarding.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub strip: Option<String>,
-    /// True if the service speaks HTTP/2 without TLS. Calls of gRPC use that anyway, and WebSockets never.
+    /// True if the upstream speaks cleartext HTTP/2 (h2c). gRPC always uses it, and WebSockets never do.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub http2: bool,
     /// Headers to set in requests. An empty value removes the header.
@@ -32,22 +32,22 @@ pub struct Route {
     /// Headers to set in answers. An empty value removes the header.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub response_headers: BTreeMap<String, String>,
-    /// The largest body of a request.
+    /// The maximum request body size.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_body: Option<Bytes>,
-    /// The longest wait for the beginning of an answer, once the request has stopped arriving. By default a minute.
+    /// The timeout for response headers, measured from the last request data. Defaults to one minute.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub timeout: Option<Millis>,
-    /// The most requests of one client at one replica of the gateway.
+    /// The rate limit per client and gateway replica.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate_limit: Option<RateLimit>,
-    /// The addresses of the clients that are served.
+    /// The client IP allowlist and denylist.
     #[serde(default, skip_serializing_if = "IpRules::is_open")]
     pub clients: IpRules,
-    /// The check of the client's identity.
+    /// Client authentication.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub auth: Option<RouteAuth>,
-    /// True if texts are compressed for clients that accept gzip.
+    /// True to compress text responses for clients that accept gzip.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub compress: bool,
     /// The answer while no replica can be reached.
@@ -55,11 +55,11 @@ pub struct Route {
     pub fallback: Option<Page>,
 }
 
-/// The source of the answers of a [`Route`].
+/// The action of a [`Route`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum RouteAction {
-    /// A replica of one of these services.
+    /// Proxies to one of these backends.
     Forward(Vec<Backend>),
     /// A redirect.
     Redirect {
@@ -72,7 +72,7 @@ pub enum RouteAction {
     Page(Page),
 }
 
-/// A port of a service that gets traffic.
+/// An upstream service and port.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Backend {
@@ -95,17 +95,17 @@ pub struct Page {
     pub text: String,
 }
 
-/// A number of requests in a time. A client may send all of them at once.
+/// A rate limit of requests per period. A client may use them all in one burst.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RateLimit {
-    /// The number.
+    /// The number of requests.
     pub requests: u32,
-    /// The time.
+    /// The period.
     pub per: Millis,
 }
 
-/// Rules for the addresses of clients.
+/// An allowlist and a denylist of client addresses.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct IpRules {
@@ -113,13 +113,13 @@ pub struct IpRules {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<Vec<String>>")]
     pub allow: Option<Vec<IpRange>>,
-    /// The ranges that are refused, even within an allowed one.
+    /// The denied ranges, which take precedence over allowed ones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(with = "Vec<String>")]
     pub deny: Vec<IpRange>,
 }
 
-/// The check of a client's identity.
+/// The authentication method of a route.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "kebab-case", deny_unknown_fields)]
 pub enum RouteAuth {
@@ -128,11 +128,11 @@ pub enum RouteAuth {
         /// The secret with a line `USER:PASSWORD` for each user.
         secret: Name,
     },
-    /// A service gets the headers of each request first. Unless it answers with 2xx, the client gets its answer.
+    /// Forward auth: a service receives each request's headers first. Any response other than 2xx is returned to the client.
     Forward {
         /// The service.
         to: Backend,
-        /// The path that is asked for.
+        /// The path of the auth request.
         path: String,
         /// The headers of its answer that are added to the request. Clients cannot set them.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -140,13 +140,13 @@ pub enum RouteAuth {
     },
 }
 
-/// The treatment of the TCP connections or UDP packets at one port.
+/// A TCP or UDP route for one port.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StreamRoute {
     /// The services that get them.
     pub to: Vec<Backend>,
-    /// The addresses of the clients that are served.
+    /// The client IP allowlist and denylist.
     #[serde(default, skip_serializing_if = "IpRules::is_open")]
     pub clients: IpRules,
 }
@@ -194,7 +194,7 @@ impl Route {
     }
 }
 
-/// True if `pattern`, which is written like [`Route::path`], stands for `path`.
+/// True if `pattern`, in the syntax of [`Route::path`], matches `path`.
 pub(crate) fn covers(pattern: &str, path: &str) -> bool {
     match pattern.strip_suffix("/*") {
         Some(prefix) => path.strip_prefix(prefix).is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),

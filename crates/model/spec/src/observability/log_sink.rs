@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Name, SecretVersion, ServiceName, ServicePattern};
 
-/// A destination outside the cluster that gets the output of replicas.
+/// An external destination that replica logs are shipped to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct LogSink {
@@ -88,7 +88,7 @@ impl SyslogProtocol {
 impl LogSink {
     /// The labels that Icefield gives to lines in Loki.
     pub const OWN_LABELS: [&'static str; 4] = ["namespace", "node", "replica", "service"];
-    /// The most sinks of a namespace, and the most that belong to none. Each takes memory on the nodes.
+    /// The maximum number of sinks per namespace, and without a namespace. Each uses memory on the nodes.
     pub const MAX_PER_NAMESPACE: usize = 8;
 
     /// True if it gets the output of this service or job. The names in [`Self::services`] must be full ones, as

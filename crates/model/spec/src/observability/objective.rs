@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Millis, Name};
 
-/// The place where each replica of a service serves its own metrics, in the text format of Prometheus or as OpenMetrics.
+/// The endpoint at which each replica serves Prometheus or OpenMetrics metrics.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct MetricsEndpoint {
@@ -34,19 +34,19 @@ impl MetricsEndpoint {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Objective {
-    /// The share that must be good, in percent.
+    /// The SLO target, in percent.
     pub objective: Percent,
-    /// The longest time that a good request takes. Without it, only errors and outages are bad.
+    /// The latency threshold. Without it, only errors and outages consume the error budget.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub latency: Option<Millis>,
-    /// The time over which the share is taken.
+    /// The rolling window.
     pub window: Millis,
 }
 
 impl Objective {
     /// The shortest window.
     pub const MIN_WINDOW: Millis = Millis::new(3_600_000);
-    /// The longest window, and the default. It is the length of the cluster's history.
+    /// The maximum and default window, which equals the metrics retention.
     pub const MAX_WINDOW: Millis = Millis::new(30 * 24 * 3_600_000);
     /// The most objectives of one service.
     pub const PER_SERVICE: usize = 8;

@@ -9,7 +9,7 @@ use crate::{HttpEndpoint, Millis, Name};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Telemetry {
-    /// The shortest time between two measurements. A large fleet is measured less often.
+    /// The minimum scrape interval. Large fleets are scraped less often.
     pub interval: Millis,
     /// The OpenTelemetry collector that gets metrics and traces.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -20,7 +20,7 @@ pub struct Telemetry {
     /// The receivers of alerts.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub alerts: Vec<AlertReceiver>,
-    /// The URL that the leader posts to regularly. Its server raises the alarm when that stops.
+    /// The URL that the leader posts heartbeats to. The receiver alerts when they stop.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dead_mans_switch: Option<HttpEndpoint>,
 }

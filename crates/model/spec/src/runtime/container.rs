@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Closures, Image, Name, Package, StoredImage, VmSettings};
 
-/// A program that runs from an image, with a file system of its own.
+/// An OCI container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Container {
@@ -20,22 +20,22 @@ pub struct Container {
     /// The user within the container, instead of the image's own: `USER` or `USER:GROUP`, by name or number.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// True if the container shares the network of its node. Otherwise it has its own, and its ports are forwarded.
+    /// True for host networking. Otherwise the container has its own network namespace, with forwarded ports.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub host_network: bool,
-    /// The number that a port has within the container, if it is not the one that the port has on the node.
+    /// Container ports by name, where they differ from the host ports.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub publish: BTreeMap<Name, u16>,
-    /// The directories that come from outside of the image, by their path in the container.
+    /// Mounts, by their path in the container.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub mounts: BTreeMap<String, ContainerMount>,
-    /// The paths of empty directories in memory.
+    /// The paths of tmpfs mounts.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub tmpfs: BTreeSet<String>,
-    /// The devices of the node that the container can use, by their paths.
+    /// Host devices to pass through, by path.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub devices: BTreeSet<String>,
-    /// True if a small init is the first process. It passes signals on, and reaps orphans.
+    /// True to run a minimal init as PID 1, which forwards signals and reaps zombies.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub init: bool,
     /// The virtual machine that each replica runs in. Without one, replicas share the kernel of their node.
@@ -61,16 +61,16 @@ pub enum ContainerMount {
         /// The volume's name.
         volume: Name,
     },
-    /// Files that come with the declaration. They are read-only.
+    /// Packaged files, mounted read-only.
     Package {
         /// The files.
         package: Package,
     },
-    /// A file or directory of the node. Only a unit that runs as root can have one.
+    /// A host path. Only allowed for units that run as root.
     Node {
         /// Its path on the node.
         path: String,
-        /// True if the container may change it.
+        /// True to mount it read-write.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         writable: bool,
     },

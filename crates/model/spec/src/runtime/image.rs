@@ -31,7 +31,7 @@ pub enum Image {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Dockerfile {
-    /// The directory whose files the build can use, relative to the directory of the declaration.
+    /// The build context, relative to the project directory.
     pub context: String,
     /// The file with the instructions, relative to the directory of the declaration. By default, it is `Containerfile` or
     /// `Dockerfile` in the context.
@@ -49,7 +49,7 @@ pub struct Dockerfile {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct StoredImage {
-    /// The digest that the image's name stood for, such as `sha256:…`.
+    /// The digest that the image reference resolved to, such as `sha256:…`.
     pub digest: String,
     /// The image for each type of system, such as `x86_64-linux`.
     pub systems: BTreeMap<String, ImageFiles>,
@@ -77,7 +77,7 @@ impl ImageFiles {
     }
 }
 
-/// The name of an image in a registry: `[REGISTRY/]REPOSITORY[:TAG][@sha256:DIGITS]`. Short names mean what they mean to Docker.
+/// An image reference: `[REGISTRY/]REPOSITORY[:TAG][@sha256:DIGITS]`. Short names are normalized as in Docker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ImageReference {
     /// The registry's host, with its port if it has one.

@@ -22,19 +22,19 @@ pub struct Microvm {
     /// The kernel, as a package of one file.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kernel: Option<Package>,
-    /// The initial file system in memory, as a package of one file.
+    /// The initramfs, as a single-file package.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub initrd: Option<Package>,
     /// The root file system: a package of one file, which is a raw disk, or a package with the files of the root.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub root: Option<Package>,
-    /// Further words for the kernel's command line.
+    /// Extra kernel parameters.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub cmdline: String,
     /// The text on the console that shows that the guest is ready, if not [`Microvm::READY`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ready: Option<String>,
-    /// The number that a port has within the guest, if it is not the one that the port has on the node.
+    /// Guest ports by name, where they differ from the host ports.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub publish: BTreeMap<Name, u16>,
     /// The settings of the machine.

@@ -15,7 +15,7 @@ pub struct NixosContainer {
     /// The nixpkgs to use instead of the default: a path or a flake reference.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nixpkgs: Option<String>,
-    /// The numbers that ports have inside the container, by name, if not those on the node.
+    /// Container ports by name, where they differ from the host ports.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub publish: BTreeMap<Name, u16>,
     /// True if each start has an empty root file system. Otherwise that is on the volume `state`.

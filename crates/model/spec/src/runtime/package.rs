@@ -5,8 +5,8 @@ use crate::StorePath;
 
 /// The files that come with a program.
 ///
-/// A declaration names a directory or an address. Before a spec is applied, `icefield` replaces them by the path under which the
-/// cluster stores the files, so that a service has a new revision if and only if a file has changed.
+/// A spec file gives a directory or a URL. Before applying, `icefield` replaces it with a content-addressed path, so a service gets a new
+/// revision if and only if a file changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "lowercase", deny_unknown_fields)]
 pub enum Package {
@@ -25,7 +25,7 @@ pub enum Package {
     },
     /// An archive or a single program, which `icefield` downloads.
     Download {
-        /// Its address.
+        /// The URL.
         url: String,
         /// The SHA-256 hash of the downloaded file: hexadecimal, or `sha256-` and base 64.
         #[serde(default, skip_serializing_if = "Option::is_none")]

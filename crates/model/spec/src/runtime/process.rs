@@ -5,33 +5,32 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Capability, FileMode, Limit, LimitedResource, Privilege, SystemGroup};
 
-/// The surroundings of a program besides its user. Health checks by command have the same.
+/// The execution environment of a process, other than its user. Command health checks share it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct ProcessSettings {
-    /// The group of its processes, and of the files that they create. By default, it is that of the user.
+    /// The primary group. Defaults to the user's.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub group: Option<SystemGroup>,
-    /// Further groups, besides those that the user has on the node.
+    /// Supplementary groups, in addition to the user's groups on the node.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub groups: BTreeSet<SystemGroup>,
-    /// The directory that it starts in: an absolute path, or one below the replica's own directory, which is created if it does
-    /// not exist. It may refer to the replica's variables as `$NAME`.
+    /// The working directory: absolute, or relative to the replica's directory and created if missing. It may use variables as `$NAME`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub workdir: Option<String>,
-    /// The permission bits that new files do not get.
+    /// The umask.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub umask: Option<FileMode>,
-    /// The limits of each process. None can be higher than that of the node's agent.
+    /// Per-process rlimits. They cannot exceed the agent's own.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub limits: BTreeMap<LimitedResource, Limit>,
-    /// The amount by which its processes give way to others, from 0 to 19.
+    /// The nice value, from 0 to 19.
     #[serde(skip_serializing_if = "is_zero")]
     pub nice: u8,
     /// True if it can write only to its own directories and volumes, `/dev`, `/proc`, `/sys`, and its own `/tmp` if it has one.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub read_only_root: bool,
-    /// True if `/tmp` and `/var/tmp` are directories of its own, which are empty at each start.
+    /// True for a private `/tmp` and `/var/tmp`, emptied at each start.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub private_tmp: bool,
     /// The capabilities that it has, besides the one that a declared port below 1024 needs. A program of root has all

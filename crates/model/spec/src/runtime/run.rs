@@ -74,7 +74,7 @@ impl Run {
         }
     }
 
-    /// Returns what the agent of a node needs to have the driver with this name; `None` if every agent has it.
+    /// Describes the prerequisites of a driver; `None` if every agent has it.
     pub fn driver_requirements(driver: &str) -> Option<&'static str> {
         Some(match driver {
             "gateway" | "mesh" => "a newer version",
@@ -102,8 +102,7 @@ impl Run {
         }
     }
 
-    /// Returns the numbers that ports have for the program if they are not those on the node. `None` if the program shares the
-    /// network of its node.
+    /// Returns the container or guest ports that differ from the host ports. `None` with host networking.
     pub fn published(&self) -> Option<&BTreeMap<Name, u16>> {
         match self {
             Self::Container(container) if !container.host_network => Some(&container.publish),

@@ -1,4 +1,4 @@
-//! Services whose number of replicas follows their load.
+//! Horizontal autoscaling.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,46 +8,46 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Millis, Name, Service, Spec};
 
-/// The settings by which the cluster chooses a service's number of replicas.
+/// The horizontal autoscaling settings of a service.
 ///
 /// [`Service::replicas`] is `min` in a file, and the chosen number in the applied spec.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Autoscale {
-    /// The fewest replicas.
+    /// The minimum number of replicas.
     pub min: u32,
     /// The most replicas.
     pub max: u32,
-    /// The load that each replica is to have.
+    /// The target load per replica.
     pub target: LoadTarget,
     /// The longest time for which replicas stay after they were last needed.
     pub scale_down_delay: Millis,
-    /// The time after which the load repeats itself.
+    /// The period of the load's seasonality.
     pub day: Millis,
-    /// True if the service's past decides on the rule, and forecasts add replicas. Otherwise the plain rule is used alone.
+    /// True to select the policy from the service's history and scale ahead of forecasts. Otherwise scaling is purely reactive.
     pub learn: bool,
     /// True if changes are only proposed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub recommend: bool,
 }
 
-/// The limits for the load of one replica. The one that needs the most replicas decides.
+/// Per-replica load targets. The one that yields the highest replica count wins.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct LoadTarget {
-    /// The used share of its `cpu`.
+    /// CPU utilization, as a fraction of `cpu`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cpu: Option<Level>,
-    /// The requests a second.
+    /// Requests per second.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub requests: Option<Level>,
-    /// The 99th percentile of the time of a request.
+    /// The p99 request latency.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub latency: Option<Millis>,
-    /// An objective of the service, whose budget slow requests must not use up.
+    /// An SLO whose error budget must not be consumed by slow requests.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub slo: Option<Name>,
-    /// The values of the service's own metrics, such as the length of a queue.
+    /// Targets for custom metrics, such as queue length.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub metrics: BTreeMap<String, Level>,
 }
@@ -81,19 +81,19 @@ impl Autoscale {
 }
 
 impl Service {
-    /// Returns the most replicas that it can have without another change by a person.
+    /// Returns the highest replica count that the service can reach without a spec change.
     pub fn max_replicas(&self) -> u32 {
         self.autoscale.as_ref().map_or(self.replicas, |auto| auto.max.max(self.replicas))
     }
 
-    /// True if it has another number of replicas than its file, because the cluster chooses it.
+    /// True if the autoscaler has moved the replica count away from the declared one.
     pub fn is_autoscaled(&self) -> bool {
         self.autoscale.as_ref().is_some_and(|auto| auto.min != self.replicas)
     }
 }
 
 impl Spec {
-    /// Gives the services whose number of replicas the cluster chooses the number of their file.
+    /// Resets autoscaled services to their declared replica count.
     pub fn reset_autoscaled(&mut self) {
         for service in self.services.values_mut() {
             service.replicas = service.autoscale.as_ref().map_or(service.replicas, |auto| auto.min);
@@ -103,7 +103,7 @@ impl Spec {
 
 /// A number from 0.001 to 10^12, exact to three decimals.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-// See `Percent` for the reason of the way through `Number`.
+// See `Percent` for why this is deserialized through `Number`.
 #[serde(try_from = "serde_json::Number", into = "f64")]
 #[schemars(with = "f64")]
 pub struct Level(u64);

@@ -1,4 +1,4 @@
-//! Replicas whose CPU and memory follow their use.
+//! Vertical autoscaling.
 
 use std::fmt;
 
@@ -17,7 +17,7 @@ pub struct Size {
     pub memory: Bytes,
 }
 
-/// The settings by which the cluster chooses the size of a service's replicas. The unit's own size is the one to begin with.
+/// The vertical autoscaling settings of a service. The unit's own size is the initial one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Autosize {
@@ -27,7 +27,7 @@ pub struct Autosize {
     /// The bounds for the memory; absent if it is fixed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory: Option<Bounds<Bytes>>,
-    /// The time after which the use repeats itself.
+    /// The period of the usage's seasonality.
     pub day: Millis,
 }
 
@@ -36,9 +36,9 @@ pub struct Autosize {
 #[serde(deny_unknown_fields)]
 #[schemars(rename = "{T}Bounds")]
 pub struct Bounds<T> {
-    /// The least amount.
+    /// The minimum.
     pub min: T,
-    /// The largest amount.
+    /// The maximum.
     pub max: T,
     /// True if changes are only proposed.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -81,8 +81,7 @@ impl Unit {
         }
     }
 
-    /// True if a replica needs a new process to change its size. Containers and virtual machines get their memory when they start,
-    /// and virtual machines their CPUs.
+    /// True if resizing needs a restart. The memory of containers and VMs is fixed at start, as is a VM's vCPU count.
     pub fn restarts_to_resize(&self, from: Size, to: Size) -> bool {
         let cores = |size: Size| size.cpu.millis().div_ceil(1_000);
         let has_other_vcpus = self.run.vm().is_some_and(|vm| vm.vcpus.is_none()) && cores(from) != cores(to);

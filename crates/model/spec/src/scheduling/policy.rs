@@ -21,18 +21,18 @@ pub struct Policy {
     /// The treatment of nodes that show signs of failing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub risks: Option<RiskPolicy>,
-    /// The rule by which the cluster rebalances itself.
+    /// Automatic rebalancing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rebalance: Option<RebalanceRule>,
 }
 
-/// A rule that makes and accepts plans as `icefield cluster rebalance` does.
+/// Settings for running `icefield cluster rebalance` automatically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RebalanceRule {
     /// The time between two plans. Each reserves room for the load that is expected within twice this time.
     pub interval: Millis,
-    /// The points that the moves of a plan must save, unless they make room for its reservations.
+    /// The minimum cost reduction in points, unless the moves free capacity for reservations.
     pub min_gain: u32,
     /// The solvers that look for the plan.
     pub solver: SolverChoice,
@@ -72,13 +72,13 @@ pub enum RiskPolicy {
     Avoid,
 }
 
-/// Soft rule: free `resource` on a node is worth little unless enough `with` is free there too.
+/// Soft rule against stranded resources: penalizes free `resource` on a node unless enough `with` is free there too.
 ///
 /// Amounts are measured in cores, GiB, or pieces for resources that are counted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Balance {
-    /// The resource that is worth little alone: `"cpu"`.
+    /// The resource that can become stranded: `"cpu"`.
     pub resource: String,
     /// The resource that must be free along with it: `"memory"`.
     pub with: String,

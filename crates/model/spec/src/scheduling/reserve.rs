@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Amount, Bytes, Cpu};
 
-/// The part of a node's resources that is kept free.
+/// Node capacity that is held back from scheduling.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Reserve {

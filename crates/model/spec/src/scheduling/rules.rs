@@ -28,15 +28,15 @@ pub struct Rules {
     /// Traffic between nodes is a cost, which draws both services to the same nodes.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub talks_to: BTreeMap<ServiceName, Bytes>,
-    /// The taints that do not keep the replicas away from a node.
+    /// The tolerated node taints.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tolerate: Vec<String>,
-    /// The choice between levelling the load over many nodes and filling few.
+    /// The choice between spreading and bin packing.
     pub layout: Layout,
     /// Soft: the cost of moving a running replica, in points. The default is a hundredth of a point.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub move_cost: Option<u32>,
-    /// Hard: the replicas that are on no node are placed all at once, or not at all. Those that run stay.
+    /// Hard: gang scheduling. Pending replicas are placed all at once or not at all; running ones stay.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub gang: bool,
 }
@@ -91,20 +91,20 @@ impl Spread {
     }
 }
 
-/// Another service, and the label that defines which nodes are near each other.
+/// An affinity term: a service and a topology label.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Affinity {
     /// The other service, which may be the same service. In a file it is named like in `uses`; [`Spec::resolve`](crate::Spec::resolve)
     /// puts the full name here.
     pub service: ServiceName,
-    /// The label: two nodes are near each other if they have the same value of it (`"node"`, `"zone"`).
+    /// The topology label: nodes with the same value count as co-located (`"node"`, `"zone"`).
     #[serde(default = "Affinity::same_node")]
     pub label: String,
 }
 
 impl Affinity {
-    /// Returns the label that only a node itself shares, so that "near" means "on the same node".
+    /// Returns the topology label for co-location on the same node.
     pub fn same_node() -> String {
         "node".into()
     }
@@ -114,10 +114,10 @@ impl Affinity {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Layout {
-    /// Levels the load over all nodes.
+    /// Spreads load evenly over all nodes.
     #[default]
     Balanced,
-    /// Fills one node after the other, so that some nodes stay free.
+    /// Bin-packs replicas, so that some nodes stay empty.
     Packed,
     /// Has no preference.
     Any,

@@ -6,11 +6,11 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::{Bytes, InvalidQuantity};
 
-/// An amount of a resource that nodes declare besides CPU and memory: a number (`4`), or bytes (`"1TiB"`).
+/// A quantity of an extended resource: a count (`4`) or bytes (`"1TiB"`).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(untagged)]
 pub enum Amount {
-    /// A number of pieces.
+    /// A count.
     Count(u64),
     /// A number of bytes.
     Bytes(Bytes),

@@ -38,7 +38,7 @@ impl Nanos {
         Duration::from_nanos(self.0)
     }
 
-    /// Writes the duration for people, rounded up to three digits: `"1.24ms"`.
+    /// Formats the duration for display, rounded up to three digits: `"1.24ms"`.
     pub fn rounded(self) -> String {
         let step = 10_u64.pow(self.0.checked_ilog10().unwrap_or(0).saturating_sub(2));
         let nanos = self.0.next_multiple_of(step);

@@ -244,7 +244,7 @@ impl From<Duration> for Millis {
     }
 }
 
-/// Adds two durations. The sum ends at the largest number of milliseconds.
+/// Saturating addition.
 impl Add for Millis {
     type Output = Self;
 
@@ -259,7 +259,7 @@ impl AddAssign for Millis {
     }
 }
 
-/// Subtracts a duration. The difference to a longer one is zero.
+/// Saturating subtraction.
 impl Sub for Millis {
     type Output = Self;
 

@@ -7,8 +7,7 @@ use crate::Millis;
 
 /// A point in time, in milliseconds since 1970 (UTC). In JSON it is that number.
 ///
-/// A difference of two times is a duration. Arithmetic never overflows: it ends at [`Self::EPOCH`] and [`Self::MAX`], and the
-/// difference to a later time is zero, because the clocks of two machines may differ.
+/// Arithmetic saturates at [`Self::EPOCH`] and [`Self::MAX`]. Subtracting a later time gives a zero duration, to tolerate clock skew.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Timestamp(u64);

@@ -1,4 +1,4 @@
-//! Advice on unknown words.
+//! "Did you mean" suggestions.
 
 use super::Check;
 use crate::nearest;

@@ -46,8 +46,7 @@ impl<'a> Check<'a> {
         }
     }
 
-    /// Reports services that must be placed near each other in a circle. Of circles that share services, only one is
-    /// reported. A service that is kept with itself is fine, because its first replica may go anywhere.
+    /// Reports affinity cycles, one per group of overlapping cycles. Self-affinity is fine, because the first replica can go anywhere.
     pub(super) fn affinity_cycles(&mut self) {
         for cycle in cycles(self.spec.services.keys(), |name| self.affinity_targets(name)) {
             let (Some(first), Some(second)) = (cycle.first(), cycle.get(1)) else { continue };

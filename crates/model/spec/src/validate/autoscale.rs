@@ -3,13 +3,13 @@ use std::fmt::Display;
 use super::Check;
 use crate::{Autoscale, Bounds, LoadTarget, Millis, Name, Service, Unit};
 
-/// The most own metrics in a target.
+/// The maximum number of custom metrics in a target.
 const MAX_METRICS: usize = 4;
 /// The longest name of such a metric.
 const MAX_NAME: usize = 128;
 
 impl Check<'_> {
-    /// Checks the settings by which the cluster chooses the number of replicas.
+    /// Checks the horizontal autoscaling settings.
     pub(super) fn autoscale(&mut self, path: &str, service: &Service) {
         let Some(Autoscale { min, max, target, scale_down_delay, day, .. }) = &service.autoscale else { return };
         let at = format!("{path}.replicas");
@@ -34,7 +34,7 @@ impl Check<'_> {
         self.load_target(&at, target, service);
     }
 
-    /// Checks the settings by which the cluster chooses the size of replicas.
+    /// Checks the vertical autoscaling settings.
     pub(super) fn autosize(&mut self, path: &str, unit: &Unit) {
         let Some(auto) = &unit.autosize else { return };
         let cpu = format!("{path}.cpu");

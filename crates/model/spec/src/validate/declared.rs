@@ -16,7 +16,7 @@ pub(super) struct Declared<'a> {
     pub(super) taints: BTreeSet<&'a str>,
     /// The resources of all nodes besides CPU and memory, with the amount that the first such node has.
     pub(super) resources: BTreeMap<&'a str, Amount>,
-    /// The `anti_affinity` rules: a service or job, the service that it keeps from, and the label.
+    /// The `anti_affinity` rules, as (workload, other service, topology label).
     pub(super) anti_affinity: BTreeSet<(&'a str, &'a str, &'a str)>,
 }
 

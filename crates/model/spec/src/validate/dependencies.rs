@@ -46,7 +46,7 @@ impl Check<'_> {
         }
     }
 
-    /// Reports services and jobs that wait for each other in a circle.
+    /// Reports dependency cycles among services and jobs.
     pub(super) fn dependency_cycles(&mut self) {
         let spec = self.spec;
         let services = spec.services.keys().map(|name| (false, name));

@@ -6,7 +6,7 @@ use crate::{
     RouteAuth, Run, Service, ServiceName,
 };
 
-/// The largest gateway as JSON, in bytes. It is part of the plan of each node that runs it.
+/// The maximum size of a gateway as JSON, in bytes. It is copied into the config of every node that runs it.
 const MAX_SIZE: usize = 1 << 20;
 /// The longest path or URL.
 const MAX_TEXT: usize = 1_024;
@@ -89,7 +89,7 @@ impl Check<'_> {
         match &route.to {
             RouteAction::Forward(backends) => self.backends(at, backends, false),
             RouteAction::Redirect { url, status } => {
-                // Without a host, the path of the request would become one.
+                // Without a host, the request path would become the host: an open redirect.
                 let host = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"));
                 let has_start = host.map_or(url.starts_with('/'), |host| {
                     host.starts_with(|first: char| first.is_alphanumeric() || first == '[')

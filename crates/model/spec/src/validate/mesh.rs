@@ -2,7 +2,7 @@ use super::Check;
 use super::gateways::is_path_pattern;
 use crate::{Allow, Mesh, Name, Permission, Port, Run, Service, ServiceName, ServiceRef, nearest};
 
-/// The largest rules of one service as JSON, in bytes. They are part of the plan of each node that runs it.
+/// The maximum size of a service's rules as JSON, in bytes. They are copied into the config of every node that runs it.
 const MAX_SIZE: usize = 64 << 10;
 
 impl Check<'_> {
@@ -90,7 +90,7 @@ impl Check<'_> {
         }
     }
 
-    /// Checks the caller in a rule of `service`. One of another declaration may come later, and is free to go or to stop calling.
+    /// Checks the caller in a rule of `service`. A caller in another stack may not exist yet, and may be removed or stop calling.
     fn caller(&mut self, at: &str, service: &ServiceName, caller: &ServiceName) {
         let spec = self.spec;
         let is_own = |name: &ServiceName| spec.declared_by.get(name) == spec.declared_by.get(service);
@@ -126,7 +126,7 @@ impl Check<'_> {
         Some(format!("did you mean {near:?}?"))
     }
 
-    /// Reports the routes of a gateway that the mesh would refuse. Services of other declarations may shut it out.
+    /// Reports gateway routes that the mesh would deny. Services in other stacks are free to deny the gateway.
     fn routes_are_allowed(&mut self, path: &str, name: &ServiceName, service: &Service) {
         let spec = self.spec;
         let mut refused = service.gateway.iter().flat_map(|gateway| gateway.backends()).filter_map(|backend| {

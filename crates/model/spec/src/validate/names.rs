@@ -1,4 +1,4 @@
-//! The names by which declarations call other services and jobs.
+//! Resolves references to services and jobs.
 
 use super::Check;
 use crate::{NotFound, ServiceName, ServiceRef};

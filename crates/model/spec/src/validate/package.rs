@@ -1,7 +1,7 @@
 use super::Check;
 use crate::Package;
 
-/// The most patterns of a package's files to leave out, and their greatest length in bytes.
+/// The maximum number of exclude patterns, and their maximum length in bytes.
 const PATTERNS: usize = 100;
 const PATTERN_LEN: usize = 1_000;
 
@@ -37,7 +37,7 @@ impl Check<'_> {
         }
     }
 
-    /// Reports a path that leads out of the directory of the declaration.
+    /// Reports a path outside the project directory.
     pub(super) fn project_path(&mut self, at: &str, path: &str) {
         let leads_out = path.starts_with('/') || path.split('/').any(|part| part == "..");
         if path.is_empty() || path.contains('\0') || leads_out {

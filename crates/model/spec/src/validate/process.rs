@@ -7,7 +7,7 @@ use crate::{Limit, LimitedResource, ProcessSettings, Run, Unit};
 const MIN_OPEN_FILES: u64 = 32;
 
 impl Check<'_> {
-    /// Checks the surroundings of a unit's program.
+    /// Checks a unit's `process()` settings.
     pub(super) fn process(&mut self, path: &str, unit: &Unit) {
         let process = &unit.process;
         if process.is_default() {

@@ -13,7 +13,7 @@ use crate::{
 const MAX_MOUNTS: usize = 64;
 /// The most volumes and mounted packages of a virtual machine. Each is a disk, and each disk takes one of a few interrupts.
 const MAX_DISKS: usize = 12;
-/// The least memory in which a container starts, and in which Linux boots.
+/// The minimum memory for a container to start, and for a VM to boot.
 const CONTAINER_MEMORY: Bytes = Bytes::new(16 << 20);
 const VM_MEMORY: Bytes = Bytes::new(64 << 20);
 /// The longest addition to a kernel's command line, in bytes. The whole line has at most 2,048.

@@ -67,7 +67,7 @@ impl Check<'_> {
         }
     }
 
-    /// Limits the objectives. Those of the fleet have room of their own, and no namespace can take that of all others.
+    /// Limits the number of SLOs. The fleet has a separate quota, and no namespace can exhaust the shared one.
     fn count_objectives(&mut self) {
         let mut counts: BTreeMap<Option<&str>, usize> = BTreeMap::new();
         for (name, service) in &self.spec.services {
@@ -87,7 +87,7 @@ impl Check<'_> {
         }
     }
 
-    /// Refuses a spec that would hand a key of the servers to a program or to another server.
+    /// Rejects a spec that would leak a server-only secret to a workload or an external endpoint.
     fn reserved_secret(&mut self) {
         let spec = self.spec;
         let services = spec.services.values().filter(|service| service.namespace.is_none());

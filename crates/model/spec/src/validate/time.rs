@@ -3,7 +3,7 @@
 use super::Check;
 use crate::{Condition, Gps, Host, Millis, Nanos, Ptp, Pulse, TimeSync, clock_grade};
 
-/// The beginnings of the paths of serial lines. Opening other devices can have effects: a watchdog would start.
+/// The path prefixes of serial devices. Opening other devices can have side effects, such as arming a watchdog.
 const SERIAL_LINES: [&str; 4] = ["/dev/tty", "/dev/serial/", "/dev/gps", "/dev/pts/"];
 const BAUDS: [u32; 8] = [4_800, 9_600, 19_200, 38_400, 57_600, 115_200, 230_400, 460_800];
 const MAX_SERVERS: usize = 12;

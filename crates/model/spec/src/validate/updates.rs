@@ -17,7 +17,7 @@ impl Check<'_> {
         }
     }
 
-    /// Checks the settings by which new replicas or systems prove themselves.
+    /// Checks the health and deadline settings of a rollout.
     pub(super) fn rollout_timing(&mut self, at: &str, update: &Update) {
         let healthy_for = update.healthy_for.max(update.first_healthy_for);
         if healthy_for >= update.deadline {
@@ -37,7 +37,7 @@ impl Check<'_> {
         }
     }
 
-    /// Reports a service that cannot temporarily have more replicas than it declares.
+    /// Reports a surge strategy on a service that cannot surge.
     fn more_replicas(&mut self, at: &str, service: &Service) {
         let update = &service.update;
         let (what, instead) = match update.kind {

@@ -79,7 +79,7 @@ impl Check<'_> {
             Some("set replicas = 1, or use nfs() with shared = True".into());
     }
 
-    /// Reports names of data that several services of a namespace have, and names of volumes that are not on a node's disk.
+    /// Reports duplicate volume names within a namespace, and names on non-local volumes.
     pub(super) fn named_volumes(&mut self) {
         let mut owners: BTreeMap<(Option<&Name>, &Name), String> = BTreeMap::new();
         for (service, declared) in &self.spec.services {

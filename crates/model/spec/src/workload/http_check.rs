@@ -16,7 +16,7 @@ pub struct HttpCheck {
     /// Headers to send. `Host` replaces the node's address.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub headers: BTreeMap<String, String>,
-    /// The treatment of the server's certificate. Without it, the check does not use TLS.
+    /// The certificate verification mode. If absent, the check does not use TLS.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<CheckTls>,
     /// True to follow redirects to the same replica, up to [`Self::MAX_REDIRECTS`].
@@ -45,17 +45,17 @@ pub enum HttpMethod {
     Post,
 }
 
-/// The treatment of a server's certificate.
+/// The certificate verification mode of a health check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum CheckTls {
     /// A CA that the node trusts must have issued it, for the host that the check names or for the node's address.
     Verified,
-    /// Any certificate will do.
+    /// Skips certificate verification.
     Unverified,
 }
 
-/// A status of HTTP, or a range of them with both ends: `"200"`, `"200-299"`.
+/// An HTTP status or an inclusive range: `"200"`, `"200-299"`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct StatusRange {
     first: u16,
@@ -109,7 +109,7 @@ impl HttpMethod {
 }
 
 impl CheckTls {
-    /// Both treatments, each with the word that declares it.
+    /// Both modes, by name.
     pub const ALL: [(&'static str, Self); 2] = [("verified", Self::Verified), ("unverified", Self::Unverified)];
 }
 

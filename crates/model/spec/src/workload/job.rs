@@ -10,7 +10,7 @@ pub struct Job {
     /// The namespace whose quota the job's runs count towards.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<Name>,
-    /// The priority, from -1000 to 1000. If there is not enough room for everything, lower priorities give way to higher ones.
+    /// The priority, from -1000 to 1000. When capacity is short, higher priorities preempt lower ones.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub priority: i32,
     /// The program to run, with its environment and resources. A job has no health check: it succeeds if it exits with code 0.

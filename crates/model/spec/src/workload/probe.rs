@@ -12,13 +12,13 @@ pub struct Health {
     /// The time between two checks.
     #[serde(default = "Health::default_interval")]
     pub interval: Millis,
-    /// The longest time that a check may take.
+    /// The timeout of each check.
     #[serde(default = "Health::default_timeout")]
     pub timeout: Millis,
     /// The number of consecutive failures after which the check has failed.
     #[serde(default = "Health::default_threshold")]
     pub threshold: u32,
-    /// The longest time from a replica's start to its first successful check.
+    /// The startup grace period: the time a replica has to pass its first check.
     #[serde(default = "Health::default_grace")]
     pub grace: Millis,
 }
@@ -80,7 +80,7 @@ pub enum Probe {
         /// The host that the request names, instead of the node's address.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         host: Option<String>,
-        /// The treatment of the server's certificate. Without it, the check does not use TLS.
+        /// The certificate verification mode. If absent, the check does not use TLS.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         tls: Option<CheckTls>,
     },

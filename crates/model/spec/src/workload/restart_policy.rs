@@ -3,7 +3,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Millis;
 
-/// The restarts of a replica that has ended by itself, or that was ended because its health check failed.
+/// The restart policy for replicas that exit or fail their liveness check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct RestartPolicy {
@@ -13,8 +13,7 @@ pub struct RestartPolicy {
     /// The longest backoff.
     #[serde(skip_serializing_if = "is_default_max_backoff")]
     pub max_backoff: Millis,
-    /// The number of restarts in a row after which the replica stays down. Absent if there is no limit. A replica that
-    /// was healthy for a while has all its attempts again.
+    /// The maximum number of consecutive restarts; unlimited if absent. The count resets once a replica has been healthy for a while.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub attempts: Option<u32>,
 }

@@ -6,11 +6,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::Timestamp;
 
-/// The times at which a job runs, by the clock of a time zone.
+/// A cron schedule with a time zone.
 ///
-/// A time that the clock skips in spring comes right after the gap. A time that occurs twice in autumn comes once, the
-/// first time. Patterns that admit every hour (`30 * * * *`) describe intervals instead: they leave out skipped times and
-/// come again at repeated ones.
+/// A time skipped by daylight saving fires right after the gap. A repeated time fires on its first occurrence. Patterns that match every
+/// hour (`30 * * * *`) act as intervals instead: they miss skipped times and fire twice at repeated ones.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Schedule {

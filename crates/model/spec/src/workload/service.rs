@@ -10,14 +10,14 @@ use crate::{
     ServiceName, Unit, Update,
 };
 
-/// A program that runs continuously, with a number of replicas.
+/// A long-running, replicated workload.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Service {
     /// The number of replicas. Zero switches the service off. A daemon has no number.
     #[serde(default)]
     pub replicas: u32,
-    /// The settings by which the cluster chooses that number.
+    /// Horizontal autoscaling settings.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub autoscale: Option<Autoscale>,
     /// True if the service runs one replica on every node that its rules admit, instead of a fixed number.
@@ -26,7 +26,7 @@ pub struct Service {
     /// The namespace whose quota the service counts towards.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespace: Option<Name>,
-    /// The priority, from -1000 to 1000. If there is not enough room for everything, lower priorities give way to higher ones.
+    /// The priority, from -1000 to 1000. When capacity is short, higher priorities preempt lower ones.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub priority: i32,
     /// The program that each replica runs, with its environment and resources.
@@ -40,17 +40,17 @@ pub struct Service {
     /// The services and jobs that must be done before the service starts, and before each of its rollouts proceeds.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub after: Vec<Dependency>,
-    /// The name of the data on the nodes' disks. The service that declares it gets this data, whatever it is called itself.
+    /// A stable name for the local volumes. Whichever service declares it gets the data, so services can be renamed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub named_volume: Option<NamedVolume>,
-    /// The place where its replicas serve their own metrics.
+    /// The replicas' metrics endpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub metrics: Option<MetricsEndpoint>,
-    /// The time within which its answers are due. The share of those that come in time is a KPI.
+    /// The response deadline. The fraction of requests that meet it is an SLI.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline: Option<Millis>,
-    /// The service whose clock marks the begin of the measured times, if that is not the service's own. The errors of both clocks
-    /// then count against the deadline.
+    /// The service whose timestamps latency is measured from, if not this one. The error bounds of both clocks then count against the
+    /// deadline.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deadline_from: Option<ServiceName>,
     /// Its service level objectives, by name.
@@ -65,7 +65,7 @@ pub struct Service {
 }
 
 impl Service {
-    /// The largest number of replicas of a service. If ten times as many fitted nowhere, a leader would be too busy to lead.
+    /// The maximum number of replicas per service. Ten times as many unplaceable replicas would overload the leader.
     pub const MAX_REPLICAS: u32 = 100_000;
     /// The priorities that a service or job can have.
     pub const PRIORITIES: RangeInclusive<i32> = -1_000..=1_000;

@@ -1,7 +1,7 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The request to end that a replica gets before it is killed.
+/// The graceful shutdown signal that a replica gets before SIGKILL.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Stop {
@@ -13,7 +13,7 @@ pub struct Stop {
     pub to: StopTarget,
 }
 
-/// A signal that asks a program to end.
+/// A graceful shutdown signal.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "UPPERCASE")]
 pub enum StopSignal {
@@ -38,10 +38,10 @@ pub enum StopSignal {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum StopTarget {
-    /// All processes. The replica has ended when the last of them has.
+    /// All processes. The replica has stopped when the last one exits.
     #[default]
     All,
-    /// The main process alone, which ends the others itself. Those that are left after it are killed.
+    /// Only the main process, which must stop its children. Any that outlive it are killed.
     Main,
 }
 

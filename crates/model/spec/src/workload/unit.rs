@@ -21,20 +21,20 @@ pub struct Unit {
     /// has a user of its own on each node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<SystemUser>,
-    /// The surroundings of the program besides its user: groups, limits, its view of the file system.
+    /// The execution environment: groups, rlimits and file system isolation.
     #[serde(default, skip_serializing_if = "ProcessSettings::is_default")]
     pub process: ProcessSettings,
     /// The CPU time reserved for each replica.
     pub cpu: Cpu,
     /// The memory reserved for each replica, which is also its limit.
     pub memory: Bytes,
-    /// The settings by which the cluster changes those two.
+    /// Vertical autoscaling settings for CPU and memory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub autosize: Option<Autosize>,
-    /// The amounts that each replica needs of other resources that nodes declare.
+    /// Extended resources requested by each replica.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub resources: BTreeMap<String, Amount>,
-    /// Directories that outlive the replica, by name. A directory on a node ties the replica to the node that it was first placed on.
+    /// Persistent volumes by name. A local volume pins the replica to the node it was first placed on.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub volumes: BTreeMap<Name, Volume>,
     /// The ports that each replica listens on, by name.
@@ -74,21 +74,21 @@ pub struct Unit {
     /// the replica before any other node starts it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub singleton: bool,
-    /// The restarts of a replica that has ended by itself or failed its liveness check.
+    /// The restart policy for replicas that exit or fail their liveness check.
     #[serde(default, skip_serializing_if = "RestartPolicy::is_default")]
     pub restart: RestartPolicy,
-    /// The time that a replica with ports keeps running after it was removed from service discovery. It gives clients
-    /// time to learn of the removal before the replica is asked to end.
+    /// The drain period between removal from service discovery and the stop signal, so that clients notice the removal. Only applies to
+    /// replicas with ports.
     #[serde(default = "Unit::default_drain", skip_serializing_if = "is_default_drain")]
     pub drain: Millis,
     /// True if the program runs to completion and is never restarted. Icefield sets it for attempts of jobs; services
     /// cannot use it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub once: bool,
-    /// The signal that asks a replica to end. By default, all of its processes get SIGTERM.
+    /// The stop signal. By default, all processes get SIGTERM.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stop: Option<Stop>,
-    /// The longest time that all processes of a replica may take to end after that signal. Then they are killed.
+    /// The termination grace period between the stop signal and SIGKILL.
     #[serde(default = "Unit::default_stop_grace")]
     pub stop_grace: Millis,
 }
@@ -146,12 +146,12 @@ impl Unit {
         self.volumes.is_empty() && !self.singleton
     }
 
-    /// True if a directory on a node ties each replica to that node.
+    /// True if a local volume pins each replica to its node.
     pub fn is_pinned(&self) -> bool {
         self.local_volumes().next().is_some()
     }
 
-    /// Returns the check that sets the pace of readiness: the declared one, or else the one that the kind of program implies.
+    /// Returns the readiness check whose timing applies: the declared one, or else the driver's implicit one.
     pub fn readiness(&self) -> Option<&Health> {
         self.health.as_ref().or_else(|| matches!(self.run, Run::Nixos(_)).then(NixosContainer::unit_check))
     }

@@ -24,7 +24,7 @@ pub struct Update {
     /// The time that one replica of a new revision must be healthy before any counts as good, if that is longer.
     #[serde(default, skip_serializing_if = "is_instant")]
     pub first_healthy_for: Millis,
-    /// The longest time that one step may take. After that, the rollout has failed.
+    /// The progress deadline. The rollout fails if a step takes longer.
     pub deadline: Millis,
     /// True if a failed rollout returns to the last good revision.
     pub rollback: bool,
@@ -37,19 +37,19 @@ pub struct Update {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub enum Strategy {
-    /// Replaces a few replicas at a time. Each must prove itself before the next ones follow.
+    /// Replaces a few replicas at a time, waiting for each batch to become ready.
     #[default]
     Rolling,
-    /// Replaces a few replicas first. Once they have proved themselves, replaces the others a few at a time.
+    /// Replaces a few canaries first. If they stay healthy, the rest follow in a rolling update.
     Canary {
         /// The number of replicas to replace first.
         share: Share,
-        /// The condition for going on once the first replicas have proved themselves.
+        /// The promotion condition once the canaries are ready.
         wait: Wait,
     },
-    /// Starts all new replicas beside the old ones. Service discovery switches over once all of them have proved themselves.
+    /// Starts a full set of new replicas alongside the old ones, and switches service discovery once all are ready.
     BlueGreen {
-        /// The condition for switching over once the new replicas have proved themselves.
+        /// The promotion condition once the new replicas are ready.
         wait: Wait,
         /// The time that the old replicas keep running after the switch, so that a rollback only has to switch back.
         keep: Millis,
@@ -66,19 +66,19 @@ pub enum Share {
     Percent(u32),
 }
 
-/// The condition that a rollout waits for before it goes on.
+/// The condition for promoting a rollout.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Wait {
-    /// This amount of time.
+    /// A bake time.
     Hold(Millis),
-    /// The confirmation of a person.
+    /// Manual promotion by an operator.
     Promotion,
 }
 
 impl Update {
-    /// Returns the deadline of a step if none is declared: one minute, or more if a replica of `unit` may take longer to
-    /// replace another one and to prove itself.
+    /// Returns the default progress deadline: one minute, or more if a replica of `unit` may need longer to replace another and become
+    /// ready.
     pub fn deadline_for(&self, unit: &Unit) -> Millis {
         /// The time for everything else, such as downloads and the default `first_healthy_for`.
         const SPARE: Millis = Millis::new(15_000);

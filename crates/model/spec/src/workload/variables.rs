@@ -9,7 +9,7 @@ pub struct ReplicaContext<'a> {
     pub cluster: &'a Name,
     /// The service's name.
     pub service: &'a ServiceName,
-    /// The services that the unit uses and that have another name than the unit says.
+    /// The full names of the services that the unit refers to by short names.
     pub uses: &'a BTreeMap<ServiceRef, ServiceName>,
     /// The replica's index.
     pub index: ReplicaIndex,

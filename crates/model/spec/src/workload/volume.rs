@@ -3,7 +3,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Bytes, Name};
 
-/// A directory that belongs to one replica and outlives it.
+/// A persistent volume of one replica.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Volume {
@@ -11,12 +11,12 @@ pub struct Volume {
     /// that exceeds it is stopped while the disk is low.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub size: Option<Bytes>,
-    /// The place where the data is stored.
+    /// The storage backend.
     #[serde(skip_serializing_if = "VolumeSource::is_host")]
     pub source: VolumeSource,
 }
 
-/// The name of the data that a service keeps on its nodes.
+/// A name for a service's local volumes that is independent of the service's name.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NamedVolume {
@@ -26,11 +26,11 @@ pub struct NamedVolume {
     pub name: Name,
 }
 
-/// The place where a volume's data is stored.
+/// The storage backend of a volume.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "lowercase", deny_unknown_fields)]
 pub enum VolumeSource {
-    /// A directory on the node, which ties the replica to that node.
+    /// A local directory, which pins the replica to its node.
     #[default]
     Host,
     /// A directory that a server exports by NFS.
