@@ -88,8 +88,8 @@ pub async fn advance(api: &Kubernetes, scope: &Scope) -> Result<Vec<(Rollout, Op
     let may_start =
         |rollout: &Rollout, all: &[Rollout]| rollout.record.phase == Phase::Waiting && rollout.awaited(all).is_none();
     // An apply writes dependencies first. Only a list that is newer than the dependent workload is sure to show that.
-    let awaits_promotion = rollouts.iter().any(|own| !own.record.policy.after.is_empty() && may_start(own, &rollouts));
-    let newer = if awaits_promotion { read(api, scope).await? } else { Vec::new() };
+    let must_recheck = rollouts.iter().any(|own| !own.record.policy.after.is_empty() && may_start(own, &rollouts));
+    let newer = if must_recheck { read(api, scope).await? } else { Vec::new() };
     let steps: Vec<_> = rollouts.iter().map(|rollout| rollout.step(api, now, may_start(rollout, &newer))).collect();
     let results: Vec<_> = stream::iter(steps).buffered(PARALLEL).collect().await;
     // After a conflict, the next step starts from a newer view.

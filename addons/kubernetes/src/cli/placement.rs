@@ -65,11 +65,11 @@ pub(crate) async fn explain(
     .map(|()| 0)
 }
 
-/// Searches for `time`, and proposes at most `most` evictions.
+/// Searches for `time`, and proposes at most `max` evictions.
 pub(crate) async fn rebalance(
     on: &OnArgs,
     time: Duration,
-    most: Option<u32>,
+    max: Option<u32>,
     intent: Intent,
 ) -> Result<u8, CommandError> {
     let api = connect(on).await?;
@@ -78,7 +78,7 @@ pub(crate) async fn rebalance(
     let start = Instant::now();
     let stop = || start.elapsed() >= time;
     let spent = || start.elapsed().div_duration_f64(time);
-    let moves = Some(most.map_or((snapshot.pods.len() / 10).max(10), |most| most as usize));
+    let moves = Some(max.map_or((snapshot.pods.len() / 10).max(10), |max| max as usize));
     let (found, moves) = snapshot
         .improve(&is_in_scope, &Effort { seed: 1, threads: 1, steps: None, moves, stop: &stop, spent: Some(&spent) });
     let before = found.before.points();

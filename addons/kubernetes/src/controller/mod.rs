@@ -83,11 +83,11 @@ pub async fn run(
 
 impl Bridge {
     /// Runs a task in a loop. Consecutive failures back off exponentially, up to 16 times the interval.
-    async fn repeat(&self, pause: Duration, task: impl AsyncFn() -> Result<(), ApiError>) {
+    async fn repeat(&self, interval: Duration, task: impl AsyncFn() -> Result<(), ApiError>) {
         let mut failures = 0;
         loop {
             failures = task().await.map_or_else(|error| self.report(&error, failures), |()| 0);
-            tokio::time::sleep(pause * (1 << failures.min(4))).await;
+            tokio::time::sleep(interval * (1 << failures.min(4))).await;
         }
     }
 

@@ -41,8 +41,8 @@ fn requirements(label: &str, condition: &Condition) -> Vec<core::NodeSelectorReq
         any_of.clone().map(|values| ("In", values)),
         unless_empty(none_of.clone()).map(|values| ("NotIn", values)),
         exists.map(|exists| (if exists { "Exists" } else { "DoesNotExist" }, Vec::new())),
-        at_least.map(|least| ("Gt", vec![least.saturating_sub(1).to_string()])),
-        at_most.map(|most| ("Lt", vec![most.saturating_add(1).to_string()])),
+        at_least.map(|min| ("Gt", vec![min.saturating_sub(1).to_string()])),
+        at_most.map(|max| ("Lt", vec![max.saturating_add(1).to_string()])),
     ];
     all.into_iter().flatten().map(|(operator, values)| requirement(label, operator, values)).collect()
 }

@@ -130,10 +130,10 @@ impl Links {
         self.gather_counted(own, &vec![own.len(); self.size()])
     }
 
-    /// Returns the block of each replica. The blocks may have any lengths up to `most`.
-    pub(crate) fn gather_each<T: Pod>(&self, own: &[T], most: usize) -> io::Result<Vec<Vec<T>>> {
+    /// Returns the block of each replica. The blocks may have any lengths up to `max`.
+    pub(crate) fn gather_each<T: Pod>(&self, own: &[T], max: usize) -> io::Result<Vec<Vec<T>>> {
         let counts: Vec<usize> = self.gather(&[own.len() as u64])?.into_iter().map(|count| count as usize).collect();
-        if counts.iter().any(|count| *count > most) {
+        if counts.iter().any(|count| *count > max) {
             return Err(io::Error::other("a replica is out of sync"));
         }
         let mut all = self.gather_counted(own, &counts)?.into_iter();

@@ -33,16 +33,16 @@ pub(super) fn missing_definitions(statements: &[Statement]) -> Vec<Token> {
 
 /// Refuses the body of a gate that measures, resets, or names a qubit twice.
 pub(super) fn check_unitary(body: &[Statement]) -> Result<(), QasmError> {
-    let mut fault = None;
+    let mut problem = None;
     Statement::walk(body, &mut |tokens| {
         let irreversible = tokens.iter().find(|token| token.is_any(&["measure", "reset"])).map(|token| {
             token.error(format!("a gate must be unitary, and `{}` is not", token.text)).hint(
                 "move it out of the gate, or write a `def`; if Qiskit wrote the file, transpile before you export",
             )
         });
-        fault = fault.take().or(irreversible).or_else(|| repeated_operand(tokens));
+        problem = problem.take().or(irreversible).or_else(|| repeated_operand(tokens));
     });
-    fault.map_or(Ok(()), Err)
+    problem.map_or(Ok(()), Err)
 }
 
 /// Returns the fault of a gate that is applied to the same qubit twice, as in `cx q[0], q[0]`.

@@ -140,8 +140,8 @@ impl Lowering<'_> {
         if let Some(declaration) = Declaration::parse(tokens) {
             return self.declare(&declaration, scope);
         }
-        if let Some(fault) = self.undeclared_in_measurement(tokens, scope).or_else(|| gates::repeated_operand(tokens)) {
-            return self.tolerate(fault);
+        if let Some(problem) = self.undeclared_in_measurement(tokens, scope).or_else(|| gates::repeated_operand(tokens)) {
+            return self.tolerate(problem);
         }
         let tokens = self.rewrite(tokens, scope)?;
         self.write_with_calls(tokens, scope)
@@ -231,13 +231,13 @@ impl Lowering<'_> {
     }
 
     /// Refuses a faulty statement, or leaves it out if the file is read leniently.
-    fn tolerate(&mut self, fault: QasmError) -> Result<(), QasmError> {
+    fn tolerate(&mut self, problem: QasmError) -> Result<(), QasmError> {
         if !self.file.lenient {
-            return Err(fault.hint("fix the line, or skip such lines with --lenient"));
+            return Err(problem.hint("fix the line, or skip such lines with --lenient"));
         }
-        let message = format!("{}, so this line and any like it are skipped", fault.message);
+        let message = format!("{}, so this line and any like it are skipped", problem.message);
         if self.warnings.len() < MAX_WARNINGS && self.warnings.iter().all(|warning| warning.message != message) {
-            self.warnings.push(QasmError { message, ..fault });
+            self.warnings.push(QasmError { message, ..problem });
         }
         Ok(())
     }

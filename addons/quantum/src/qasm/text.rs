@@ -104,8 +104,8 @@ impl Lowered {
 
     fn evaluate_width(&self, width: &str) -> Result<usize, QasmError> {
         let program = parse_dynamic(&format!("{} bit[{width}] {WIDTH_CHECK};", self.constants));
-        let fault = |_| self.error(format!("the width `{}` of a register is not a constant", with_own_names(width)));
-        program.map(|program| program.num_classical_bits()).map_err(fault)
+        let problem = |_| self.error(format!("the width `{}` of a register is not a constant", with_own_names(width)));
+        program.map(|program| program.num_classical_bits()).map_err(problem)
     }
 
     /// Returns a fault of the whole file.

@@ -11,7 +11,7 @@ pub struct Diagnostic {
     pub message: String,
     /// The place of the error, or `None` if it belongs to no place in a file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub place: Option<Place>,
+    pub place: Option<SourceSpan>,
     /// A short label for the underlined text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
@@ -40,12 +40,12 @@ pub struct Note {
     pub message: String,
     /// The place that the note refers to, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub place: Option<Place>,
+    pub place: Option<SourceSpan>,
 }
 
 /// A range of text in a file. Lines and columns start at 1, and columns count characters.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Place {
+pub struct SourceSpan {
     /// The file's path, relative to the root file's directory.
     pub file: String,
     /// The line of the first character.
@@ -106,7 +106,7 @@ impl Diagnostic {
     }
 }
 
-impl Place {
+impl SourceSpan {
     /// The longest line that is shown, in bytes. Longer lines are usually minified or generated.
     const MAX_LINE: usize = 2_000;
 
@@ -156,7 +156,7 @@ mod tests {
     #[test]
     fn counts_characters_and_shows_the_first_line() {
         let text = "a = 1\nπ = f(\n  2)\n";
-        let place = Place::new("x.star", text, 11, 17);
+        let place = SourceSpan::new("x.star", text, 11, 17);
         assert_eq!((place.line, place.column, place.end_line, place.end_column), (2, 5, 3, 4));
         let excerpt = place.excerpt.unwrap();
         assert_eq!(excerpt.text, "π = f(");
@@ -174,7 +174,7 @@ mod tests {
     #[test]
     fn never_panics_on_odd_positions() {
         for (start, end) in [(0, 0), (1, 2), (3, 1), (90, 99)] {
-            Place::new("x.star", "ππ\r\n", start, end);
+            SourceSpan::new("x.star", "ππ\r\n", start, end);
         }
     }
 }

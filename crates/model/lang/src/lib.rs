@@ -64,7 +64,7 @@ mod value;
 mod watch;
 mod worker;
 
-pub use diagnostic::{Diagnostic, Excerpt, Level, Note, Place};
+pub use diagnostic::{Diagnostic, Excerpt, Level, Note, SourceSpan};
 pub use directory::DirectoryLoader;
 pub use docs::{FunctionDoc, ParameterDoc, docs};
 pub use edit::{Edit, edit};

@@ -1,6 +1,6 @@
 use annotate_snippets::{AnnotationKind, Element, Group, Level as Title, Origin, Renderer, Snippet};
 
-use crate::{Diagnostic, Level, Note, Place};
+use crate::{Diagnostic, Level, Note, SourceSpan};
 
 impl Diagnostic {
     /// Renders the diagnostic: message, location, source snippet, help and notes, without a trailing newline.
@@ -35,7 +35,7 @@ impl Diagnostic {
     }
 }
 
-fn element<'a>(place: &'a Place, label: Option<&str>) -> Element<'a> {
+fn element<'a>(place: &'a SourceSpan, label: Option<&str>) -> Element<'a> {
     match &place.excerpt {
         Some(excerpt) => {
             let annotation = AnnotationKind::Primary.span(excerpt.start..excerpt.end).label(label.map(clean));

@@ -8,7 +8,7 @@ use crate::clue::Clue;
 use crate::diagnostic::{Level, Note};
 use crate::session::Session;
 use crate::source::range;
-use crate::{Diagnostic, Place};
+use crate::{Diagnostic, SourceSpan};
 
 /// A diagnostic whose place has not been looked up yet.
 pub(crate) struct Report {
@@ -54,7 +54,7 @@ impl Report {
         Diagnostic { level: Level::Error, message: self.message, place, label, help, notes }
     }
 
-    fn clue_place(&self, session: &Session<'_>) -> Option<Place> {
+    fn clue_place(&self, session: &Session<'_>) -> Option<SourceSpan> {
         let (clue, component_sites) = self.clue.as_ref()?;
         let site = &self.location.site;
         let source = session.source(site.call.filename())?;
@@ -81,7 +81,7 @@ pub(crate) fn called_from(session: &Session<'_>, caller: &FileSpan) -> Note {
     Note { message: "called from here".into(), place }
 }
 
-fn place(session: &Session<'_>, location: &Location) -> Option<Place> {
+fn place(session: &Session<'_>, location: &Location) -> Option<SourceSpan> {
     let call = &location.site.call;
     let source = session.source(call.filename())?;
     Some(source.place(source.locate(call.span, &location.steps)))

@@ -9,7 +9,7 @@ use starlark_syntax::syntax::uniplate::Visit;
 use crate::call_site::Step;
 use crate::call_syntax::CallSyntax;
 use crate::clue::Clue;
-use crate::{Diagnostic, Place};
+use crate::{Diagnostic, SourceSpan};
 
 /// The text of a file, and its syntax tree for finding places in it.
 pub(crate) struct Source {
@@ -39,8 +39,8 @@ impl Source {
         Self { path, text, syntax: OnceCell::new() }
     }
 
-    pub(crate) fn place(&self, range: Range<usize>) -> Place {
-        Place::new(&self.path, &self.text, range.start, range.end)
+    pub(crate) fn place(&self, range: Range<usize>) -> SourceSpan {
+        SourceSpan::new(&self.path, &self.text, range.start, range.end)
     }
 
     /// Creates an error at `range`.

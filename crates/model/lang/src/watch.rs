@@ -12,7 +12,7 @@ use starlark::eval::{BeforeStmtFuncDyn, Evaluator};
 use crate::module::Modules;
 use crate::session::Session;
 use crate::source::range;
-use crate::{Limits, Loader, Place};
+use crate::{Limits, Loader, SourceSpan};
 
 /// The statement that is currently running.
 #[derive(Default)]
@@ -45,7 +45,7 @@ pub(crate) fn current_location(
     loader: &dyn Loader,
     vars: &BTreeMap<String, String>,
     limits: &Limits,
-) -> Option<Place> {
+) -> Option<SourceSpan> {
     let fraction = Limits { steps: limits.steps / 20, memory: limits.memory / 8, ..*limits };
     let watch = Rc::new(Watch::default());
     let mut session = Session::new(loader, vars, &fraction);

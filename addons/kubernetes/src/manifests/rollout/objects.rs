@@ -36,9 +36,9 @@ impl Record {
         match (self.policy.replicas, object.text("/kind")) {
             (Some(_), _) if is_held => object.set(&["spec", "replicas"], 0),
             // Preserve the HPA's replica count. Omitting the field would reset it to 1.
-            (Some([least, most]), _) => {
-                let present = live.map_or(least, |live| live.count("/spec/replicas"));
-                object.set(&["spec", "replicas"], present.max(least).max(1).min(most));
+            (Some([min, max]), _) => {
+                let present = live.map_or(min, |live| live.count("/spec/replicas"));
+                object.set(&["spec", "replicas"], present.max(min).max(1).min(max));
             }
             (None, "Job") => object.set(&["spec", "suspend"], is_held),
             (None, _) if is_held => object.set(&["spec", "template", "spec", "nodeSelector", keys::ROLLOUT], "waiting"),

@@ -86,7 +86,7 @@ pub(crate) static PROMETHEUS: Function = Function {
     },
     call: |call| {
         let endpoint = endpoint(call);
-        integer(call, endpoint.map(Component::Prometheus))
+        component_if_valid(call, endpoint.map(Component::Prometheus))
     },
 };
 
@@ -102,7 +102,7 @@ pub(crate) static WEBHOOK: Function = Function {
     },
     call: |call| {
         let endpoint = endpoint(call);
-        integer(call, endpoint.map(|endpoint| Component::Alerts(AlertReceiver::Webhook { endpoint })))
+        component_if_valid(call, endpoint.map(|endpoint| Component::Alerts(AlertReceiver::Webhook { endpoint })))
     },
 };
 
@@ -129,12 +129,12 @@ pub(crate) static EMAIL: Function = Function {
         let login = call.field("login", secret_name);
         let email =
             to.zip(sender).zip(server).map(|((to, sender), server)| EmailReceiver { to, sender, server, login });
-        integer(call, email.map(|email| Component::Alerts(AlertReceiver::Email(email))))
+        component_if_valid(call, email.map(|email| Component::Alerts(AlertReceiver::Email(email))))
     },
 };
 
 /// Returns a component unless one of its arguments was invalid.
-fn integer<'v>(call: &Call<'_, 'v>, component: Option<Component>) -> Outcome<'v> {
+fn component_if_valid<'v>(call: &Call<'_, 'v>, component: Option<Component>) -> Outcome<'v> {
     Outcome::component(call.if_valid(component))
 }
 

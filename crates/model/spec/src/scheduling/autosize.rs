@@ -73,11 +73,11 @@ impl Unit {
         self.auto_cpu().is_some() || self.auto_memory().is_some()
     }
 
-    /// Returns the size nearest to `expected` that a replica of this unit can have.
-    pub fn nearest_size(&self, expected: Size) -> Size {
+    /// Returns the size nearest to `desired` that a replica of this unit can have.
+    pub fn nearest_size(&self, desired: Size) -> Size {
         Size {
-            cpu: self.auto_cpu().map_or(self.cpu, |bounds| bounds.clamp(expected.cpu)),
-            memory: self.auto_memory().map_or(self.memory, |bounds| bounds.clamp(expected.memory)),
+            cpu: self.auto_cpu().map_or(self.cpu, |bounds| bounds.clamp(desired.cpu)),
+            memory: self.auto_memory().map_or(self.memory, |bounds| bounds.clamp(desired.memory)),
         }
     }
 

@@ -15,10 +15,10 @@ impl Spec {
     /// Returns a problem for each service and job whose priority exceeds the
     /// [`max_priority`](crate::Quota::max_priority) of its namespace.
     ///
-    /// `in_force` is the spec that this one would replace. Declarations that are unchanged since then, under an
+    /// `applied` is the spec that this one would replace. Declarations that are unchanged since then, under an
     /// unchanged limit, are exempt: people who deploy other services cannot change them, and nobody gains by them. This
     /// check is not part of [`Spec::validate`], because a file does not tell which spec is in force.
-    pub fn excessive_priorities(&self, in_force: Option<&Self>) -> Problems {
+    pub fn excessive_priorities(&self, applied: Option<&Self>) -> Problems {
         let services = self.services.iter().filter_map(|(name, service)| {
             let namespace = service.namespace.as_ref()?;
             Some(Declaration { field: "services", name, namespace, priority: service.priority })
@@ -32,7 +32,7 @@ impl Spec {
             // Validation reports unknown namespaces.
             let Some(quota) = self.namespaces.get(namespace) else { continue };
             let max = quota.max_priority;
-            if priority <= max || in_force.is_some_and(|old| self.is_unchanged_since(old, name, namespace)) {
+            if priority <= max || applied.is_some_and(|old| self.is_unchanged_since(old, name, namespace)) {
                 continue;
             }
             let message =
@@ -46,14 +46,14 @@ impl Spec {
         problems
     }
 
-    /// True if `in_force` has the same declaration of `name`, in a namespace with the same highest priority.
-    fn is_unchanged_since(&self, in_force: &Self, name: &ServiceName, namespace: &Name) -> bool {
+    /// True if `applied` has the same declaration of `name`, in a namespace with the same highest priority.
+    fn is_unchanged_since(&self, applied: &Self, name: &ServiceName, namespace: &Name) -> bool {
         let limit = |spec: &Self| spec.namespaces.get(namespace).map(|quota| quota.max_priority);
         let service = |spec: &Self| {
             spec.services.get(name).map(|service| Service { unit: as_written(&service.unit), ..service.clone() })
         };
         let job = |spec: &Self| spec.jobs.get(name).map(|job| Job { unit: as_written(&job.unit), ..job.clone() });
-        limit(self) == limit(in_force) && service(self) == service(in_force) && job(self) == job(in_force)
+        limit(self) == limit(applied) && service(self) == service(applied) && job(self) == job(applied)
     }
 }
 
@@ -83,8 +83,8 @@ mod tests {
         spec
     }
 
-    fn paths(spec: &Spec, in_force: Option<&Spec>) -> Vec<String> {
-        spec.excessive_priorities(in_force).iter().map(|problem| problem.path.clone()).collect()
+    fn paths(spec: &Spec, applied: Option<&Spec>) -> Vec<String> {
+        spec.excessive_priorities(applied).iter().map(|problem| problem.path.clone()).collect()
     }
 
     #[test]
