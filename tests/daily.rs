@@ -117,7 +117,7 @@ fn a_service_stays_scaled_until_the_files_own_number_changes() {
     for (arguments, why) in [
         (["service", "scale", "log", "2"], "log is a daemon"),
         (["service", "scale", "db", "1000"], "cannot be placed"),
-        (["service", "scale", "web", "2000000"], "at most 100000 may be"),
+        (["service", "scale", "web", "2000000"], "the limit is 100000"),
         (["service", "scale", "migrate", "2"], "migrate is a job"),
         (["service", "scale", "web", "--reset"], "web is not scaled"),
     ] {

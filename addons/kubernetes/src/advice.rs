@@ -20,11 +20,11 @@ const PRIORITY: i32 = -10;
 pub struct Advice {
     /// The level of risk (`raised` or `high`) of each node that it knows, or `None` if the node has none.
     pub risks: BTreeMap<String, Option<&'static str>>,
-    /// The most replicas that each service is expected to need soon.
+    /// The maximum number of replicas that each service is expected to need soon.
     pub replicas: BTreeMap<ServiceName, u32>,
 }
 
-/// Marks the nodes of the same names, and reserves room for the expected replicas. Returns a line for each change.
+/// Marks the nodes of the same names, and reserves capacity for the expected replicas. Returns a line for each change.
 pub async fn sync(api: &Kubernetes, scope: &Scope, advice: &Advice) -> Result<Vec<String>, ApiError> {
     let mut changes = Vec::new();
     for node in api.list("Node", "", "").await? {

@@ -23,7 +23,7 @@ pub enum ApiError {
     /// Neither a kubeconfig nor an in-cluster service account token was found.
     #[error("no Kubernetes cluster is configured: {0}")]
     Config(String),
-    /// The server has refused the request.
+    /// The server has rejected the request.
     #[error("{message}")]
     Refused {
         /// The HTTP status code.
@@ -31,13 +31,13 @@ pub enum ApiError {
         /// The server's reason.
         message: String,
     },
-    /// There was no usable answer.
+    /// There was no usable response.
     #[error("cannot reach the Kubernetes API server: {0}")]
     Unreachable(String),
 }
 
 impl ApiError {
-    /// True if the server has refused the request with this status.
+    /// True if the server has rejected the request with this status.
     pub fn is(&self, wanted: u16) -> bool {
         matches!(self, Self::Refused { status, .. } if *status == wanted)
     }

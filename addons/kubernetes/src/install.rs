@@ -158,7 +158,7 @@ pub fn objects(location: &Location) -> Result<Vec<Object>, rcgen::Error> {
     Ok(objects)
 }
 
-/// Removes the Icefield scheduler, and lifts the gates that are left. Returns their number. The namespace stays.
+/// Removes the Icefield scheduler, and removes the gates that are left. Returns their number. The namespace stays.
 pub async fn uninstall(api: &Kubernetes) -> Result<usize, ApiError> {
     let kinds = [
         "MutatingWebhookConfiguration",

@@ -3,11 +3,11 @@
 //! | module | purpose | runs in |
 //! |---|---|---|
 //! | [`manifests`] | a spec as objects of Kubernetes and Istio; no I/O | the command line |
-//! | [`import`] | objects as a declaration; no I/O | the command line |
+//! | [`import`] | objects as Starlark; no I/O | the command line |
 //! | [`deploy`] | plans, server-side apply and pruning | the command line |
 //! | [`rollouts`] | the steps of rollouts, and their status | both |
 //! | [`model`] | pods and nodes as input of the placement engine; no I/O | both |
-//! | [`controller`] | the webhook, the election, and the lifting of scheduling gates | the Icefield scheduler |
+//! | [`controller`] | the webhook, the election, and the removal of scheduling gates | the Icefield scheduler |
 //! | [`install`] | the Icefield scheduler's own objects and permissions | the command line |
 //! | [`rebalance`], [`advice`] | evictions; risks of nodes and reservations | the command line |
 //! | [`clock`] | the label with the grade of a node's clock | each node |
@@ -18,10 +18,11 @@
 //!
 //! # Invariants
 //!
-//! - Only objects that Icefield has applied for the same declaration are pruned, and none with data.
-//! - The state of a rollout on Kubernetes is an annotation of its workload. Each write names the version that it has read, so the Icefield scheduler
+//! - Only objects that Icefield has applied for the same stack are pruned, and none with data.
+//! - The state of a rollout on Kubernetes is an annotation of its workload. Each write names the version that it has read, so the Icefield
+//!   scheduler
 //!   and any number of commands may take steps at once.
-//! - The Icefield scheduler never binds a pod, and gives a gate only while an instance leads.
+//! - The Icefield scheduler never binds a pod, and gives a gate only while an instance is the leader.
 
 pub mod advice;
 mod api;

@@ -1,4 +1,4 @@
-//! The `icefield-kubernetes` program.
+//! The `icefield-kubernetes` binary.
 
 fn main() -> std::process::ExitCode {
     icefield_kubernetes::main()

@@ -12,7 +12,7 @@ use crate::{ApiError, Kubernetes};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Evicts a pod, and waits until its controller has as many ready pods as before. Waits for ever if a budget never allows it.
+/// Evicts a pod, and waits until its controller has as many ready pods as before. Waits forever if a budget never allows it.
 pub async fn execute(api: &Kubernetes, Move { pod, to, .. }: &Move) -> Result<(), ApiError> {
     let owner = pod.owner.as_ref().map_or("", |(_, uid)| uid);
     let ready = async || {
@@ -51,7 +51,7 @@ pub async fn execute(api: &Kubernetes, Move { pod, to, .. }: &Move) -> Result<()
 async fn evict(api: &Kubernetes, pod: &str, eviction: &Value) -> Result<(), ApiError> {
     loop {
         match api.send(Method::POST, &format!("{pod}/eviction"), Some(("application/json", eviction))).await {
-            // The client repeats a request that a budget refuses, so that may also end as a timeout.
+            // The client repeats a request that a budget rejects, so that may also end as a timeout.
             Err(ApiError::Refused { status: 429, .. } | ApiError::Unreachable(_)) => tokio::time::sleep(POLL_INTERVAL).await,
             result => return result.map(drop),
         }

@@ -17,7 +17,7 @@ use crate::{ApiError, Kubernetes};
 /// A filter for workloads.
 #[derive(Debug, Clone, Default)]
 pub struct Scope {
-    /// The first namespace of their declaration; `None` for all declarations.
+    /// The first namespace of their stack; `None` for all stacks.
     pub stack: Option<String>,
     /// The namespaces to fall back to if the user cannot list cluster-wide.
     pub namespaces: Vec<String>,
@@ -38,7 +38,7 @@ pub struct Rollout {
     pub live: Object,
     /// The state of its rollout.
     pub record: Record,
-    /// The Deployment with its pods on trial.
+    /// The Deployment with its candidate pods.
     next: Option<Object>,
     service: Option<Object>,
 }
@@ -67,7 +67,7 @@ pub async fn read(api: &Kubernetes, scope: &Scope) -> Result<Vec<Rollout>, ApiEr
     Ok(rollouts.collect())
 }
 
-/// Returns the scopes of the declarations with a rollout under way.
+/// Returns the scopes of the stacks with a rollout in progress.
 pub(crate) async fn active_scopes(api: &Kubernetes) -> Result<Vec<Scope>, ApiError> {
     let mut stacks = BTreeSet::new();
     for kind in WORKLOADS {
@@ -103,7 +103,7 @@ impl Rollout {
         ReplicaCounts::of(&self.live)
     }
 
-    /// Returns the numbers of its pods on trial.
+    /// Returns the numbers of its candidate pods.
     pub fn trial_counts(&self) -> Option<ReplicaCounts> {
         self.next.as_ref().map(ReplicaCounts::of)
     }

@@ -9,7 +9,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use reqwest::Method;
 use serde_json::Value;
 
-/// The largest answer, in bytes.
+/// The largest response, in bytes.
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 
 /// A Nomad HTTP API client, configured by the same environment variables as the Nomad CLI.

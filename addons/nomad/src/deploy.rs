@@ -143,7 +143,7 @@ async fn advance(
             continue;
         }
         if let Some(index) = check_index {
-            // Nomad refuses it if somebody has changed the job since the plan.
+            // Nomad rejects it if somebody has changed the job since the plan.
             nomad.post("jobs", &json!({ "Job": job, "EnforceIndex": true, "JobModifyIndex": index })).await?;
         }
         versions.insert(name.clone(), nomad.get(&job_path(&job.id, "")).await?);

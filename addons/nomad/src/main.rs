@@ -1,4 +1,4 @@
-//! The `icefield-nomad` program.
+//! The `icefield-nomad` binary.
 
 fn main() -> std::process::ExitCode {
     icefield_nomad::main()

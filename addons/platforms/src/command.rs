@@ -31,14 +31,14 @@ impl From<Rejected> for CommandError {
     }
 }
 
-/// Writes a line for each difference to standard error.
+/// Writes a line for each difference to stderr.
 pub fn report(differences: &[Difference]) {
     for line in summary(differences) {
         warn(&one_line(line));
     }
 }
 
-/// Writes a warning to standard error.
+/// Writes a warning to stderr.
 pub fn warn(text: &str) {
     output::print_to_stderr(&format!("{} {text}\n", style("!").yellow().for_stderr()));
 }

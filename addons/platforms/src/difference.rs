@@ -7,7 +7,7 @@ pub struct Difference {
     pub subject: String,
     /// The setting, as it is written in a file.
     pub setting: &'static str,
-    /// The behaviour on the platform. For a refusal, the reason and the remedy.
+    /// The behaviour on the platform. For a rejection, the reason and the remedy.
     pub effect: String,
 }
 
@@ -34,7 +34,7 @@ pub fn summary(differences: &[Difference]) -> Vec<String> {
     sorted.chunk_by(|a, b| a.setting == b.setting && a.effect == b.effect).map(line).collect()
 }
 
-/// The differences and refusals of one compilation.
+/// The differences and rejections of one compilation.
 #[derive(Default)]
 pub struct Findings {
     subject: String,
@@ -65,7 +65,7 @@ impl Findings {
         self.rejections.push(Difference { subject: self.subject.clone(), setting, effect: reason.into() });
     }
 
-    /// Returns the differences, unless something was refused.
+    /// Returns the differences, unless something was rejected.
     pub fn finish(self) -> Result<Vec<Difference>, Rejected> {
         if self.rejections.is_empty() { Ok(self.differences) } else { Err(Rejected(self.rejections)) }
     }

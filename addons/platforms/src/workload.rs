@@ -240,7 +240,7 @@ impl Workload<'_> {
         (given, data)
     }
 
-    /// Returns the files of a package, or refuses it.
+    /// Returns the files of a package, or rejects it.
     pub fn files<'f>(package: &Package, all: &'f PackageFiles, findings: &mut Findings) -> &'f [PackageFile] {
         let files = package.stored().and_then(|path| all.get(path));
         if files.is_none() {
@@ -291,7 +291,7 @@ pub fn closure<'r>(run: &'r Run, findings: &mut Findings) -> Option<(&'static st
 
 /// Reports cluster-wide settings that only Icefield's servers and agents implement.
 pub fn report_unsupported_features(spec: &Spec, findings: &mut Findings) {
-    // Without `..`, so that a new setting does not compile until it has a place here.
+    // Destructure exhaustively, so that a new field fails to compile until it is handled here.
     let Spec {
         schema: _,
         cluster: _,

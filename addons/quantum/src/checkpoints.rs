@@ -12,7 +12,7 @@ use crate::gang::Links;
 /// The bytes in each message of a copy.
 const CHUNK: usize = 1 << 20;
 
-/// The most files that a replica reports.
+/// The maximum number of files that a replica reports.
 const MAX_FILES: usize = 1024;
 
 /// The step and the rank that a file belongs to.
@@ -95,7 +95,7 @@ impl<'a> Checkpoints<'a> {
         })
     }
 
-    /// Sends a file. What cannot be read is sent as zeros, which the receiver's check of the hash refuses.
+    /// Sends a file. What cannot be read is sent as zeros, which the receiver's check of the hash rejects.
     fn send(&self, part: Part, to: usize) -> io::Result<()> {
         let mut file = File::open(self.path(part)).ok();
         let length = file.as_ref().and_then(|file| file.metadata().ok()).map_or(0, |data| data.len());

@@ -6,9 +6,9 @@
 //!                                                      gang/   checkpoints
 //! ```
 //!
-//! All replicas of a run get the same [`Task`] and take the same steps in lockstep. Each holds one *shard* of the state vector. If
-//! a connection breaks or a replica moves, all give up their states, connect again, and go on from the newest checkpoint of which
-//! they have every shard between them. [`Replica`] is that loop.
+//! All replicas of a run get the same [`Task`] and take the same steps in lockstep. Each holds one *shard* of the state vector. If a
+//! connection breaks or a replica moves, all give up their states, connect again, and resume from the newest checkpoint of which they have
+//! every shard between them. [`Replica`] is that loop.
 //!
 //! Only `cli` knows the cluster. A replica finds the others in a file of endpoints, and reports its [`RunState`] in a file.
 //!

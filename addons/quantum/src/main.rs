@@ -1,4 +1,4 @@
-//! The `icefield-quantum` program.
+//! The `icefield-quantum` binary.
 
 use std::process::ExitCode;
 

@@ -16,7 +16,7 @@ pub struct Noise {
     pub readout: f64,
 }
 
-/// The error for a text that is not a [`Noise`].
+/// An error parsing a [`Noise`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("write depolarizing, damping, dephasing or readout with a probability, like depolarizing=0.01,readout=0.02")]
 pub struct InvalidNoise;

@@ -11,7 +11,7 @@ pub struct Observable {
     terms: Vec<(f64, Vec<(usize, PauliAxis)>)>,
 }
 
-/// The error for a text that is not an [`Observable`].
+/// An error parsing an [`Observable`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidObservable {
     /// A word is neither a number nor an operator, or a term is empty.

@@ -10,7 +10,7 @@ use crate::Method;
 pub enum RunState {
     /// Not all replicas are connected.
     Connecting,
-    /// The simulation is under way.
+    /// The simulation is in progress.
     Running(Progress),
     /// The simulation has its results.
     Done(Box<Outcome>),
@@ -42,13 +42,13 @@ pub enum Stage {
 /// The progress of a simulation.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Progress {
-    /// The share of the work that is done, from 0 to 1.
+    /// The fraction of the work that is done, from 0 to 1.
     pub done: f64,
     /// The seconds that the rest will take at the speed so far; `None` before the first step has ended.
     pub seconds_left: Option<f64>,
-    /// The share that the newest checkpoint has.
+    /// The fraction that the newest checkpoint has.
     pub saved: Option<f64>,
-    /// The share of the checkpoint that the simulation went on from.
+    /// The fraction of the checkpoint that the simulation resumed from.
     pub resumed: Option<f64>,
     /// True if the last checkpoint could not be written or copied.
     pub checkpoint_failed: bool,
@@ -77,7 +77,7 @@ pub struct Outcome {
     pub exchange_seconds: f64,
     /// The bytes that the first replica sent in these exchanges.
     pub exchange_bytes: u64,
-    /// The share of the work in the checkpoint that the simulation went on from.
+    /// The fraction of the work in the checkpoint that the simulation resumed from.
     pub resumed: Option<f64>,
 }
 

@@ -7,14 +7,14 @@ use serde::{Deserialize, Serialize};
 use crate::qasm::{Lowered, lower};
 use crate::{QasmError, QasmFile};
 
-/// The most qubits, and the most bits, that a program may declare.
+/// The maximum number of qubits, and the maximum number of bits, that a program may declare.
 const MAX_WIDTH: usize = 1 << 20;
 
 /// A checked OpenQASM program that needs no other file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Program {
     text: String,
-    /// The place of each `while` in the files, by its line in the text.
+    /// The location of each `while` in the files, by its line in the text.
     loops: BTreeMap<usize, String>,
     /// The number of qubits.
     pub qubits: usize,
@@ -27,7 +27,7 @@ pub struct Program {
     pub flow: ControlFlow,
     /// True if all its gates are Clifford gates.
     pub is_clifford: bool,
-    /// The lines that were left out, and those that look like errors.
+    /// The lines that were omitted, and those that look like errors.
     pub warnings: Vec<QasmError>,
 }
 
@@ -109,7 +109,7 @@ impl Program {
         self.text.len()
     }
 
-    /// Returns the place of the loop that the library calls `region`.
+    /// Returns the location of the loop that the library calls `region`.
     pub(crate) fn loop_location(&self, region: &str) -> Option<&str> {
         let line = region.split(|c: char| !c.is_ascii_digit()).find_map(|digits| digits.parse().ok())?;
         self.loops.get(&line).map(String::as_str)

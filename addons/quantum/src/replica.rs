@@ -34,7 +34,7 @@ impl Replica {
     /// Takes part in the run. Replica 0 returns when the run has ended, and has then written its final state for [`watch`]. The
     /// others never return: if replica 0 is lost before its results are read, its successor needs them again.
     ///
-    /// After the time limit, the simulation's thread goes on until the process ends.
+    /// After the time limit, the simulation's thread continues until the process ends.
     ///
     /// # Errors
     /// The port is taken, or the state cannot be written.
@@ -103,7 +103,7 @@ impl Attempts {
         }
     }
 
-    /// Connects and simulates. Returns the result, and the share of the work in the last checkpoint.
+    /// Connects and simulates. Returns the result, and the fraction of the work in the last checkpoint.
     async fn attempt(&self) -> (Result<Outcome, SimulationError>, Option<f64>) {
         self.state.report(&RunState::Connecting);
         let links = Arc::new(match &self.network {

@@ -68,7 +68,7 @@ pub struct Settings {
     pub memory: u64,
     /// The time between checkpoints.
     pub checkpoint: Duration,
-    /// The longest time that the simulation may take.
+    /// The maximum time that the simulation may take.
     pub timeout: Duration,
 }
 
@@ -129,23 +129,23 @@ pub enum InvalidTask {
     TooManyShots(u64),
 }
 
-/// The most bytes of counts as text.
+/// The maximum number of bytes of counts as text.
 const MAX_COUNTS: u64 = 32 << 20;
 
 /// The bytes of an amplitude.
 const AMPLITUDE: u128 = 16;
 
-/// The fewest qubits within a shard, as the library demands.
+/// The minimum number of qubits within a shard, as the library demands.
 const MIN_LOCAL_QUBITS: usize = 10;
 
 impl Task {
     /// The name of the file in which replicas get their task.
     pub const FILE: &str = "task.json";
-    /// The most shots.
+    /// The maximum number of shots.
     pub const MAX_SHOTS: u32 = 10_000_000;
-    /// The most amplitudes that are reported.
+    /// The maximum number of amplitudes that are reported.
     pub const MAX_AMPLITUDES: u32 = 1 << 16;
-    /// The most replicas that a state is split over.
+    /// The maximum number of replicas that a state is split over.
     pub const MAX_REPLICAS: u32 = 256;
 
     /// Chooses the method, and checks that it can give what is asked for.

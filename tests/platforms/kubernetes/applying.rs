@@ -97,7 +97,7 @@ fn only_our_own_objects_are_changed_and_pruned() {
     api.ok("POST", &format!("{namespace}/serviceaccounts"), &json!({ "metadata": { "name": "web" } }));
     let copied = json!({ "metadata": { "name": "copied", "labels": { "icefield.dev/stack": "small" } } });
     api.ok("POST", &format!("{namespace}/configmaps"), &copied);
-    assert_has(&lab.expect(1, "apply --yes"), &["ServiceAccount small/web exists", "--take-over"]);
+    assert_has(&lab.expect(1, "apply --yes"), &["ServiceAccount small/web already exists", "--take-over"]);
     let deployments = "/apis/apps/v1/namespaces/small/deployments";
     let labels = json!({ "app": "web" });
     let pod = json!({ "metadata": { "labels": labels }, "spec": { "containers": [{ "name": "a", "image": "a" }] } });
@@ -136,7 +136,7 @@ fn only_our_own_objects_are_changed_and_pruned() {
     // Another declaration in the same namespace prunes nothing, and replaces nothing.
     let other = |name: &str| format!("cluster(\"other\")\nservice({name:?}, run = container(\"app:1\"))");
     lab.environment.write("other.star", &other("web"));
-    assert_has(&lab.expect(1, "plan other.star --namespace small"), &["small/web exists"]);
+    assert_has(&lab.expect(1, "plan other.star --namespace small"), &["small/web already exists"]);
     lab.environment.write("other.star", &other("blog"));
     assert_has(&lab.expect(2, "plan other.star --namespace small"), &["0 to delete"]);
 

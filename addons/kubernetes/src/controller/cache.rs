@@ -73,7 +73,7 @@ impl Cache {
         self.contents.lock()
     }
 
-    /// Watches nodes and pods for ever.
+    /// Watches nodes and pods forever.
     pub(super) async fn watch(&self, api: &Kubernetes, metrics: &Metrics) {
         let failed = |error: watcher::Error| {
             tracing::warn!("watch failed: {error}");

@@ -1,7 +1,7 @@
 //! The Icefield scheduler: a Kubernetes controller that places pods with Icefield's engine and drives rollouts.
 //!
-//! 1. The webhook gives a new pod a scheduling gate (KEP-3521), but only while some instance leads.
-//! 2. The leader places all gated pods together. One update narrows each pod's node affinity and lifts its gate (KEP-3838).
+//! 1. The webhook gives a new pod a scheduling gate (KEP-3521), but only while some instance is the leader.
+//! 2. The leader places all gated pods together. One update narrows each pod's node affinity and removes its gate (KEP-3838).
 //! 3. kube-scheduler checks the fit, and binds the pod.
 //!
 //! The scheduler fails open. If the leader dies, another instance acquires the Lease. If the leader hangs, any instance removes overdue
@@ -74,7 +74,7 @@ pub async fn run(
         _ = work => {}
         () = end => {}
     }
-    // This may be the last instance, after which nobody would lift a gate.
+    // This may be the last instance, after which nobody would remove a gate.
     if scheduler.resign().await {
         ungate_pods(&scheduler.api, 0).await?;
     }

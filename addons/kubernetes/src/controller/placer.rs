@@ -28,7 +28,7 @@ const DELEGATION_PERIOD: Duration = Duration::from_secs(300);
 struct Timers {
     /// The time each gated pod started waiting for its affinity target, by UID.
     waiting: HashMap<String, Instant>,
-    /// The first time at which kube-scheduler refused a pod's node, by UID.
+    /// The first time at which kube-scheduler rejected a pod's node, by UID.
     refused: HashMap<String, Instant>,
     /// The last time at which a pod was replaced for that, by the UID of its controller.
     delegated: HashMap<String, Instant>,
@@ -184,7 +184,7 @@ async fn remove_gate(
     }
 }
 
-/// Lifts the gates of all pods that are at least `age` seconds old, without choosing nodes. Returns their number.
+/// Removes the gates of all pods that are at least `age` seconds old, without choosing nodes. Returns their number.
 pub(crate) async fn ungate_pods(api: &Kubernetes, age: i64) -> Result<usize, ApiError> {
     let mut pods = api.list("Pod", "", GATED).await?;
     if !pods.is_empty() && age > 0 {

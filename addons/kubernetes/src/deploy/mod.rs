@@ -256,7 +256,7 @@ fn with_pin(object: &Object, live: Option<&Object>, policies: &BTreeMap<ObjectId
     object
 }
 
-/// Returns the length of the longest chain of dependencies below each workload. Validation has excluded circles.
+/// Returns the length of the longest chain of dependencies below each workload. Validation has excluded cycles.
 fn depths(policies: &BTreeMap<ObjectId, Policy>) -> BTreeMap<ObjectId, usize> {
     let key = |id: &ObjectId, policy: &Policy| (id.namespace.clone(), policy.service.name().to_owned());
     let mut depths: BTreeMap<(String, String), usize> = BTreeMap::new();

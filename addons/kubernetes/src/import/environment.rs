@@ -28,7 +28,7 @@ fn is_variable(name: &str) -> bool {
 }
 
 impl Project<'_> {
-    /// Splits a text into the host names of Services, each with its workload, and what is between them.
+    /// Splits a string into the host names of Services, each with its workload, and what is between them.
     ///
     /// A bare name may be any word, so it counts only in a URL, before a port, or in a variable whose name says so.
     pub(super) fn hosts<'t>(
@@ -101,7 +101,7 @@ impl WorkloadReader<'_, '_> {
             })
     }
 
-    /// Converts a text without references. The names of Services become `${NAME_HOST}`.
+    /// Converts a string without references. The names of Services become `${NAME_HOST}`.
     fn with_hosts(&mut self, text: &str, variable: &str) -> String {
         let mut result = String::new();
         for (piece, workload) in self.project.hosts(text, self.namespace(), variable) {

@@ -88,7 +88,7 @@ pub struct ManifestConversion {
 /// An error importing manifests.
 #[derive(Debug, thiserror::Error)]
 pub enum ManifestError {
-    /// A text is not YAML, or its aliases or its depth exceed the parser's budget.
+    /// A string is not YAML, or its aliases or its depth exceed the parser's budget.
     #[error("invalid YAML: {0}")]
     Syntax(String),
     /// No object runs a container.
@@ -191,7 +191,7 @@ fn manifests(texts: &[String]) -> Result<Vec<Manifest>, ManifestError> {
     Ok(manifests)
 }
 
-/// Converts the objects in `texts`. The cluster is called `cluster`, else like their namespace, else like `origin`.
+/// Converts the objects in `strings`. The cluster is called `cluster`, else like their namespace, else like `origin`.
 pub fn convert(texts: &[String], origin: &str, cluster: Option<&str>) -> Result<ManifestConversion, ManifestError> {
     let manifests = manifests(texts)?;
     let project = Project::new(&manifests);

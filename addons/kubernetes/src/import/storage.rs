@@ -137,7 +137,7 @@ impl<'a> WorkloadReader<'_, 'a> {
         (!files.is_empty()).then_some(files)
     }
 
-    /// Returns the source of a file's text, in which Services have their short names. A text of several lines is a constant.
+    /// Returns the source of a file's text, in which Services have their short names. A string of several lines is a constant.
     fn content(&mut self, key: &str, text: &str) -> String {
         let mut converted = String::new();
         for (piece, workload) in self.project.hosts(text, self.namespace(), "") {

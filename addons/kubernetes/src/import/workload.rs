@@ -37,7 +37,7 @@ pub(super) struct WorkloadReader<'r, 'a> {
     pub(super) needs_root: bool,
 }
 
-/// Writes seconds as a length of time.
+/// Writes seconds as a duration.
 pub(super) fn time(seconds: u32) -> String {
     quote(&Millis::new(u64::from(seconds) * 1000).min(Millis::MAX).to_string())
 }

@@ -46,7 +46,7 @@ impl Compiler<'_> {
     }
 
     fn service(&mut self, workload: &Workload<'_>, service: &Service, template: PodTemplateSpec) -> (Object, Policy) {
-        // Without `..`, so that a new setting does not compile until it has a place.
+        // Destructure exhaustively, so that a new field fails to compile until it is handled here.
         let Service {
             replicas,
             autoscale,
@@ -107,7 +107,7 @@ impl Compiler<'_> {
             self.claim(ObjectId::new("Deployment", &self.namespace_of(name), &next));
             self.findings.differs("update", "candidate replicas are added on top, and are replaced again after promotion");
         }
-        // The pods on trial of a blue/green update serve meanwhile, so one more is not needed.
+        // The candidate pods of a blue/green update serve meanwhile, so one more is not needed.
         let (unavailable, surge) = match update.kind {
             Strategy::BlueGreen { .. } => (count(1), count(0)),
             _ => (count(update.max_unavailable), count(update.max_surge)),

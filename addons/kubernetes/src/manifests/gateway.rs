@@ -11,7 +11,7 @@ use super::{Compiler, Object, ObjectId, SecretKind};
 
 pub(super) const GATEWAY_API: &str = "gateway.networking.k8s.io/v1";
 const CERT_MANAGER: &str = "cert-manager.io/v1";
-/// The most rules of one HTTPRoute.
+/// The maximum number of rules of one HTTPRoute.
 const RULES: usize = 16;
 
 fn parent(gateway: &ServiceName, listener: &str) -> Value {

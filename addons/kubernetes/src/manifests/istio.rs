@@ -1,8 +1,8 @@
 //! The mesh as objects of Istio.
 //!
-//! All authorization policies are ALLOW, which refuses whatever it does not name. There is never a DENY: in ambient mode,
-//! ztunnel skips one that has only attributes of HTTP, and the call passes. Rules for methods and paths go to a waypoint there,
-//! and the pods refuse their callers' direct connections.
+//! All authorization policies are ALLOW, which rejects whatever it does not name. There is never a DENY: in ambient mode, ztunnel skips one
+//! that has only attributes of HTTP, and the call passes. Rules for methods and paths go to a waypoint there, and the pods reject their
+//! callers' direct connections.
 
 use std::collections::BTreeMap;
 

@@ -18,7 +18,7 @@ pub const TRACK: &str = "icefield.dev/track";
 pub const MAIN: &str = "main";
 /// The track of candidate pods (canaries, or the new blue/green set), and the suffix of their Deployment's name.
 pub const NEXT: &str = "next";
-/// The annotation with a [`Record`](super::rollout::Record), and the label of workloads whose rollout is under way.
+/// The annotation with a [`Record`](super::rollout::Record), and the label of workloads whose rollout is in progress.
 pub const ROLLOUT: &str = "icefield.dev/rollout";
 /// The label of pods and namespaces that the Icefield scheduler places, with the value [`ENGINE`]. Also the name of its scheduling gate,
 /// and the annotation with [`PlacementHints`](super::PlacementHints).

@@ -46,7 +46,7 @@ impl Version {
     pub const OLDEST: Self = Self(28);
 }
 
-/// The error for a text that is not a supported [`Version`].
+/// An error parsing a supported [`Version`].
 #[derive(Debug, thiserror::Error)]
 #[error("invalid Kubernetes version {0:?}: must be 1.{oldest} or later", oldest = Version::OLDEST.0)]
 pub struct InvalidVersion(String);
@@ -201,7 +201,7 @@ impl Compiler<'_> {
         self.options.namespace_for(name.namespace())
     }
 
-    /// Returns the metadata of an object, with the labels that make it part of this declaration.
+    /// Returns the metadata of an object, with the labels that make it part of this stack.
     fn meta(&self, namespace: Option<String>, name: impl Into<String>) -> ObjectMeta {
         let labels = [(keys::STACK, &self.options.namespace), (keys::CLUSTER, &self.spec.cluster)];
         let labels = labels.map(|(key, name)| (key.to_owned(), name.to_string()));

@@ -52,7 +52,7 @@ impl Object {
         ObjectId::new(self.text("/kind"), self.text("/metadata/namespace"), self.text("/metadata/name"))
     }
 
-    /// Returns the text at a JSON pointer; empty if there is none.
+    /// Returns the string at a JSON pointer; empty if there is none.
     pub fn text(&self, pointer: &str) -> &str {
         self.0.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
     }

@@ -57,7 +57,7 @@ impl Compiler<'_> {
         core::PodTemplateSpec { metadata: Some(metadata), spec: Some(spec) }
     }
 
-    /// Returns the facts of a made-up replica. Each used service has one endpoint, which is its Service.
+    /// Returns the facts of a synthetic replica. Each used service has one endpoint, which is its Service.
     fn facts(&self, workload: &Workload<'_>, index: u32) -> ReplicaFacts {
         let node = |name: &str| Name::new(name).unwrap_or_else(|_| self.spec.cluster.clone());
         let peers = workload.unit.peers().into_iter().filter_map(|written| {
@@ -163,7 +163,7 @@ impl Compiler<'_> {
     }
 
     fn lifecycle(&mut self, workload: &Workload<'_>, pod: &mut PodDraft) {
-        // Without `..`, so that a new setting does not compile until it has a place.
+        // Destructure exhaustively, so that a new field fails to compile until it is handled here.
         let Unit {
             restart,
             drain,

@@ -44,7 +44,7 @@ impl Compiler<'_> {
     }
 
     fn container(&mut self, workload: &Workload<'_>, container: &Container, pod: &mut PodDraft) {
-        // Without `..`, so that a new setting does not compile until it has a place.
+        // Destructure exhaustively, so that a new field fails to compile until it is handled here.
         let Container {
             image,
             host_network,

@@ -34,7 +34,7 @@ pub fn parse_cpu(text: &str) -> Option<Cpu> {
     scaled(text, 3).map(|millis| Cpu::from_millis(millis).min(Cpu::MAX))
 }
 
-/// Reads a size or a count, rounded up to a whole number.
+/// Reads a size or a count, rounded up to an integer.
 pub fn parse_whole(text: &str) -> Option<u64> {
     scaled(text, 0).map(|whole| whole.min(Amount::MAX))
 }

@@ -1,8 +1,8 @@
 //! Rollouts on Kubernetes: dependencies, canaries, blue/green and rollbacks.
 //!
-//! The whole state of a rollout is a [`Record`] in an annotation of its workload, so any process can take the next step. The
-//! record says what must exist: the workload itself ([`Record::main`]), a second Deployment with the pods on trial
-//! ([`Record::next`]), and the revision that the Service selects ([`Record::pin`]).
+//! The whole state of a rollout is a [`Record`] in an annotation of its workload, so any process can take the next step. The record says
+//! what must exist: the workload itself ([`Record::main`]), a second Deployment with the candidate pods ([`Record::next`]), and the
+//! revision that the Service selects ([`Record::pin`]).
 //!
 //! ```text
 //! Waiting ─▶ Trying ─▶ Holding ─▶ Switched ─▶ Rolling ─▶ Done      (rolling updates skip the middle, canaries skip Switched)
@@ -60,11 +60,11 @@ impl Policy {
 pub enum Phase {
     /// Dependencies are not done, or the workload is not yet back at its good revision.
     Waiting,
-    /// The pods on trial are starting.
+    /// The candidate pods are starting.
     Trying,
     /// The candidate pods are healthy, and wait for the bake time or manual promotion.
     Holding,
-    /// The Service selects the pods on trial, and the old ones are kept.
+    /// The Service selects the candidate pods, and the old ones are kept.
     Switched,
     /// Kubernetes replaces the workload's own pods.
     Rolling,
@@ -89,11 +89,11 @@ pub struct Record {
     pub good: Option<Object>,
     /// The step.
     pub phase: Phase,
-    /// The time of the last progress by the API server's clock, in seconds since 1970.
+    /// The time of the last progress by the API server's clock, in seconds since the Unix epoch.
     pub since: i64,
     /// The highest count of healthy new pods in this phase.
     pub progress: u32,
-    /// The number of pods on trial, while there are any.
+    /// The number of candidate pods, while there are any.
     pub trial: Option<u32>,
     /// The only revision that the Service selects.
     pub pin: Option<String>,
@@ -113,11 +113,11 @@ pub struct Record {
 /// The observed cluster state that a rollout step depends on.
 #[derive(Debug, Clone, Default)]
 pub struct Observed {
-    /// The time by the API server's clock, in seconds since 1970.
+    /// The time by the API server's clock, in seconds since the Unix epoch.
     pub now: i64,
     /// The pods of the workload.
     pub main: ReplicaCounts,
-    /// The pods on trial, if their Deployment exists.
+    /// The candidate pods, if their Deployment exists.
     pub next: Option<ReplicaCounts>,
     /// True if the Service selects what the record says, or does not exist.
     pub is_pinned: bool,
@@ -134,7 +134,7 @@ impl Record {
         serde_json::from_str(live.annotation(keys::ROLLOUT)?).ok()
     }
 
-    /// Returns the record for applying `target` to `live`. With the same revision as before, the rollout goes on where it is.
+    /// Returns the record for applying `target` to `live`. With the same revision as before, the rollout continues where it is.
     pub fn start(target: Object, policy: Policy, live: Option<&Object>, now: i64) -> Self {
         let before = live.and_then(Self::of).map(|before| match before.earlier {
             // A rollout that has not begun is simply replaced.
@@ -326,7 +326,7 @@ impl Record {
     fn fail(&mut self, reason: &str, now: i64) {
         if !(self.policy.update.rollback && self.roll_back(reason, now)) {
             self.reason = reason.to_owned();
-            // Without a rollback, the workload keeps its template. Pods on trial stay only if it is the good one.
+            // Without a rollback, the workload keeps its template. Candidate pods stay only if it is the good one.
             if self.runs_target() {
                 self.trial = None;
                 self.pin = None;

@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector;
 
 use crate::manifests::{PlacementHints, keys};
 
-/// The maximum number of rules per pod. They are untrusted input, and each is evaluated for every node.
+/// The maximum number of rules per pod. They are untrusted input, and each is evaluated forevery node.
 const MAX_RULES: usize = 64;
 
 /// The rules of a pod.
@@ -101,7 +101,7 @@ impl Constraints {
             let spread = own.spread(&rule.topology_key);
             if rule.when_unsatisfiable == "DoNotSchedule" {
                 spread.max_skew = u32::try_from(rule.max_skew).ok();
-                // With one node left to it, kube-scheduler would see a single domain, and refuse the pod.
+                // With one node left to it, kube-scheduler would see a single domain, and reject the pod.
                 own.unsupported_if(rule.min_domains.is_some(), "it uses minDomains");
                 let mut selector = rule.label_selector.clone().unwrap_or_default();
                 let keys = rule.match_label_keys.iter().flatten().filter_map(|key| labels.get_key_value(key));
@@ -165,7 +165,7 @@ impl Constraints {
         match terms.map_or(&[][..], |own| &own.node_selector_terms) {
             [] => {}
             [term] => {
-                // Once the gate is lifted, the fields are the Icefield scheduler's own choice.
+                // Once the gate is removed, the fields are the Icefield scheduler's own choice.
                 let is_gated = spec.scheduling_gates.as_ref().is_some_and(|gates| !gates.is_empty());
                 self.unsupported_if(is_gated && term.match_fields.is_some(), "it selects nodes by name");
                 for rule in term.match_expressions.iter().flatten() {

@@ -38,7 +38,7 @@ pub struct PodFacts {
     /// The name that it shares with the other replicas of its service.
     pub group: String,
     pub(super) revision: String,
-    /// The time of its creation in seconds since 1970.
+    /// The time of its creation in seconds since the Unix epoch.
     pub(crate) created: i64,
     pub(super) labels: BTreeMap<String, String>,
     pub(super) requests: Amounts,
@@ -84,7 +84,7 @@ fn requests(spec: &PodSpec) -> Amounts {
 }
 
 impl PodFacts {
-    /// Reads a pod. Returns `None` if it has ended.
+    /// Reads a pod. Returns `None` if it has terminated.
     pub fn of(pod: &Pod) -> Option<Self> {
         let meta = &pod.metadata;
         let spec = pod.spec.as_ref()?;

@@ -32,7 +32,7 @@ fn literal(dest_path: String, text: &str, mode: u32) -> api::Template {
     let mark = Revision::of(text).short();
     let left_delim = format!("<{mark}");
     let right_delim = format!("{mark}>");
-    // Nomad refuses an empty template.
+    // Nomad rejects an empty template.
     let text = if text.is_empty() { format!("{left_delim} \"\" {right_delim}") } else { text.to_owned() };
     api::Template { left_delim, right_delim, perms: format!("{mode:04o}"), ..template(dest_path, text, "restart") }
 }
@@ -98,7 +98,7 @@ impl JobWriter<'_> {
         group.tasks.push(task);
     }
 
-    /// Returns the facts of a made-up replica. All that Nomad decides differs with `index`.
+    /// Returns the facts of a synthetic replica. All that Nomad decides differs with `index`.
     fn facts(&self, workload: &Workload<'_>, index: u16) -> ReplicaFacts {
         let node = Name::new(&format!("node-{index}")).unwrap_or_else(|_| self.spec.cluster.clone());
         let is_inside = has_own_network(&workload.unit.run);

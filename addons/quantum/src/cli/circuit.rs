@@ -25,7 +25,7 @@ pub(super) struct CircuitArgs {
     /// The value of an `input` of the circuit
     #[arg(long, value_name = "NAME=VALUE", value_parser = input)]
     input: Vec<(String, f64)>,
-    /// Leave out measurements of undeclared registers and gates that name a qubit twice, with a warning
+    /// Skip measurements of undeclared registers and gates that name a qubit twice, with a warning
     #[arg(long)]
     lenient: bool,
     /// The number of shots
@@ -59,7 +59,7 @@ pub(super) struct CircuitArgs {
     /// The time between two checkpoints
     #[arg(long, value_name = "TIME", default_value = "1m", help_heading = "Simulation")]
     checkpoint: Millis,
-    /// The longest time that the simulation may take
+    /// The maximum time that the simulation may take
     #[arg(long, value_name = "TIME", default_value = "1h", help_heading = "Simulation")]
     timeout: Millis,
 }

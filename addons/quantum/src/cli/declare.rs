@@ -45,7 +45,7 @@ pub(super) enum Locality {
     Anywhere,
     /// Their nodes must share the value of this label.
     Within(String),
-    /// They prefer this label and value, and go elsewhere if a lost node leaves no room there.
+    /// They prefer this label and value, and go elsewhere if a lost node leaves no capacity there.
     Preferably(String, String),
 }
 

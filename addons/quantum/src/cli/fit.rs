@@ -24,13 +24,13 @@ struct ShapeSearch<'a> {
     labels: Vec<Option<String>>,
     /// True if the user demands the label.
     is_demanded: bool,
-    /// The memory that the namespace may have in all. The servers refuse a larger replica without a plan.
+    /// The memory that the namespace may have in all. The servers reject a larger replica without a plan.
     quota: Option<Bytes>,
-    /// The rules that have refused the first shape that was planned.
+    /// The rules that have rejected the first shape that was planned.
     obstacles: Vec<UnplacedReason>,
 }
 
-/// Returns the shape with the fewest and nearest replicas that the cluster has room for, and the node of each replica.
+/// Returns the shape with the fewest and nearest replicas that the cluster has capacity for, and the node of each replica.
 pub(super) async fn choose(
     client: &Client,
     draft: &Draft,
@@ -83,7 +83,7 @@ pub(super) async fn choose(
 }
 
 impl ShapeSearch<'_> {
-    /// Returns the first shape with one of `counts` replicas that has room, if the circuit had `qubits` qubits.
+    /// Returns the first shape with one of `counts` replicas that has capacity, if the circuit had `qubits` qubits.
     async fn first(
         &mut self,
         qubits: usize,
@@ -145,7 +145,7 @@ impl ShapeSearch<'_> {
         })
     }
 
-    /// Explains that the circuit does not fit, and finds the most qubits that would.
+    /// Explains that the circuit does not fit, and finds the maximum number of qubits that would.
     async fn refusal(mut self, replicas: Option<u32>) -> Result<CommandError, CommandError> {
         let task = self.task;
         let obstacles = std::mem::take(&mut self.obstacles);

@@ -52,7 +52,7 @@ enum QuantumCommand {
         #[command(flatten)]
         json: JsonArgs,
     },
-    /// Lists the runs that are under way, or whose results nobody has fetched
+    /// Lists the runs that are in progress, or whose results nobody has fetched
     List {
         #[command(flatten)]
         json: JsonArgs,

@@ -17,10 +17,10 @@ pub(super) struct ProposeArgs {
     /// The time to search, in seconds
     #[arg(long, value_name = "S", value_parser = clap::value_parser!(u64).range(1..=RebalanceRequest::MAX_LEN))]
     seconds: u64,
-    /// The largest number of replicas to move
+    /// The maximum number of replicas to move
     #[arg(long, value_name = "N")]
     moves: Option<u32>,
-    /// Reserve room for the replicas that are expected within this time
+    /// Reserve capacity for the replicas that are expected within this time
     #[arg(long, value_name = "TIME")]
     ahead: Option<Millis>,
 }

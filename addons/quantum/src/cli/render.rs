@@ -11,7 +11,7 @@ use icefield_spec::{Bytes, Name, ServiceName, Spec};
 
 use crate::{ControlFlow, Outcome, Progress, RunState, Stage, Task};
 
-/// The most rows of a histogram.
+/// The maximum number of rows of a histogram.
 const ROWS: usize = 32;
 
 /// The length of the longest bar.

@@ -30,7 +30,7 @@ pub(super) struct IncomingConnections {
 }
 
 impl IncomingConnections {
-    /// Accepts connections for ever. A caller first sends its rank and the number of its attempt.
+    /// Accepts connections forever. A caller first sends its rank and the number of its attempt.
     pub(super) async fn accept(self: Arc<Self>, listener: TcpListener, acceptor: TlsAcceptor, size: usize) {
         let mut handshakes: VecDeque<tokio::task::JoinHandle<_>> = VecDeque::new();
         loop {

@@ -22,7 +22,7 @@ use super::{Gang, Links};
 /// The number of the attempt in a call to replica 0, which has yet to choose one.
 const NO_ATTEMPT: u64 = 0;
 
-/// The longest time for step 3.
+/// The maximum time for step 3.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The pause after a failed attempt.

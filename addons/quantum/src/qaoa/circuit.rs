@@ -29,7 +29,7 @@ struct FinalState {
 }
 
 impl QaoaCircuit {
-    /// The most spins of a model. Each one more doubles the time and the memory.
+    /// The maximum number of spins of a model. Each one more doubles the time and the memory.
     pub const MAX_QUBITS: usize = 12;
 
     /// Creates a circuit of `layers` layers. A run tries `trials` changes of the angles and returns `shots` settings.
@@ -112,7 +112,7 @@ fn energies(model: &Ising) -> Vec<f64> {
     energies
 }
 
-/// Runs the circuit. Returns `None` if the simulator refuses it.
+/// Runs the circuit. Returns `None` if the simulator rejects it.
 fn simulate(model: &Ising, angles: &[[f64; 2]], energies: &[f64]) -> Option<FinalState> {
     // The circuit has no measurement, so the simulator's seed has no effect.
     let mut simulator = StatevectorBackend::new(0);

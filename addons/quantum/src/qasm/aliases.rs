@@ -1,5 +1,5 @@
-//! Aliases in `for` loops. The library never forgets an alias, so it refuses a `let` in the second pass. Such aliases are replaced by
-//! what they stand for, with their bounds in variables:
+//! Aliases in `for` loops. The library never forgets an alias, so it rejects a `let` in the second pass. Such aliases are replaced by what
+//! they stand for, with their bounds in variables:
 //!
 //! ```text
 //! let pair = q[i:i + 1]; x pair[1];   →   int a = i; int s = 1; int b = i + 1; x q[a + s * 1];
@@ -16,7 +16,7 @@ use super::lower::{Lowering, Scope};
 /// The number that is added to an index beyond an alias, so that it is beyond the register too.
 pub(super) const BEYOND: usize = 1 << 30;
 
-/// The most tokens in a statement once its aliases are replaced.
+/// The maximum number of tokens in a statement once its aliases are replaced.
 const MAX_LEN: usize = 1 << 20;
 
 /// A part of a register.

@@ -125,7 +125,7 @@ impl Lowering<'_> {
         tokens.iter().position(|token| self.subroutines.contains_key(&token.text) || self.externs.contains(&token.text))
     }
 
-    /// Fails if there is a call in `tokens`, which are at a place that `place` describes.
+    /// Fails if there is a call in `tokens`, which are at a location that `place` describes.
     pub(super) fn reject_calls(&self, tokens: &[Token], place: &str) -> Result<(), QasmError> {
         let Some(name) = self.first_call(tokens).map(|at| &tokens[at]) else { return Ok(()) };
         Err(name

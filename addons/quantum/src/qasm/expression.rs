@@ -8,7 +8,7 @@ use super::lower::{Lowering, Scope};
 /// The gates whose inverse has the opposite angle, and whose angle may depend on measurements.
 const ROTATIONS: [&str; 6] = ["rx", "ry", "rz", "p", "phase", "rzz"];
 
-/// The most bits of a register that is compared with a number.
+/// The maximum number of bits of a register that is compared with a number.
 const MAX_COMPARED: usize = 1 << 16;
 
 impl Lowering<'_> {

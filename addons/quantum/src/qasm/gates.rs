@@ -31,7 +31,7 @@ pub(super) fn missing_definitions(statements: &[Statement]) -> Vec<Token> {
     missing.filter_map(|((_, definition), first_use)| Some(first_use?.quote(definition, &[]))).flatten().collect()
 }
 
-/// Refuses the body of a gate that measures, resets, or names a qubit twice.
+/// Rejects the body of a gate that measures, resets, or names a qubit twice.
 pub(super) fn check_unitary(body: &[Statement]) -> Result<(), QasmError> {
     let mut problem = None;
     Statement::walk(body, &mut |tokens| {
@@ -45,7 +45,7 @@ pub(super) fn check_unitary(body: &[Statement]) -> Result<(), QasmError> {
     problem.map_or(Ok(()), Err)
 }
 
-/// Returns the fault of a gate that is applied to the same qubit twice, as in `cx q[0], q[0]`.
+/// Returns the error for a gate that is applied to the same qubit twice, as in `cx q[0], q[0]`.
 pub(super) fn repeated_operand(tokens: &[Token]) -> Option<QasmError> {
     let mut operands = items(tokens);
     if operands.len() < 2 || tokens[0].is_any(&["barrier", "delay", "nop"]) || find(tokens, "=").is_some() {

@@ -20,7 +20,7 @@ impl fmt::Display for Position {
 #[derive(Debug, Clone)]
 pub(super) struct Token {
     pub(super) text: Rc<str>,
-    /// True if white space precedes it. That tells `< <` from `<<`.
+    /// True if whitespace precedes it. That tells `< <` from `<<`.
     pub(super) spaced: bool,
     pub(super) at: Position,
 }
@@ -42,12 +42,12 @@ impl Token {
         self.text.starts_with("pragma ")
     }
 
-    /// Returns a token with another text at the same place.
+    /// Returns a token with another text at the same location.
     pub(super) fn with(&self, text: impl Into<Rc<str>>) -> Self {
         Self { text: text.into(), ..self.clone() }
     }
 
-    /// Returns the tokens of `template` at the place of this one. Each `§` in it stands for the next of `parts`.
+    /// Returns the tokens of `template` at the location of this one. Each `§` in it stands for the next of `parts`.
     pub(super) fn quote(&self, template: &str, parts: &[&[Self]]) -> Vec<Self> {
         let mut parts = parts.iter();
         let mut tokens = Vec::new();

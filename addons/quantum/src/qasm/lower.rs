@@ -10,10 +10,10 @@ use super::statement::{MAX_DEPTH, Statement, parse};
 use super::text::{BitRegister, Lowered};
 use super::{QasmError, QasmFile, gates, sources, traps};
 
-/// The most tokens that may be read and written together.
+/// The maximum number of tokens that may be read and written together.
 const MAX_TOKENS: usize = 24_000_000;
 
-/// The most warnings that are kept.
+/// The maximum number of warnings that are kept.
 const MAX_WARNINGS: usize = 10;
 
 /// Reads a file, and rewrites it for `prism-q`.
@@ -221,7 +221,7 @@ impl Lowering<'_> {
         Ok(result)
     }
 
-    /// Returns the fault of a `measure A -> B` that names an undeclared register.
+    /// Returns the error for a `measure A -> B` that names an undeclared register.
     fn undeclared_in_measurement(&self, tokens: &[Token], scope: &Scope) -> Option<QasmError> {
         let arrow = tokens[0].is("measure").then(|| find(tokens, "->"))??;
         let is_declared = |name: &Token| scope.names.contains_key(&name.text) || self.symbols.contains_key(&name.text);
@@ -230,7 +230,7 @@ impl Lowering<'_> {
         Some(name.error(format!("`{}` is not declared", name.text)))
     }
 
-    /// Refuses a faulty statement, or leaves it out if the file is read leniently.
+    /// Rejects a faulty statement, or skips it if the file is read leniently.
     fn tolerate(&mut self, problem: QasmError) -> Result<(), QasmError> {
         if !self.file.lenient {
             return Err(problem.hint("fix the line, or skip such lines with --lenient"));
@@ -249,7 +249,7 @@ impl Lowering<'_> {
         unique
     }
 
-    /// Returns a name that nothing else has. Messages leave out what is added.
+    /// Returns a name that nothing else has. Messages omit what is added.
     pub(super) fn unique(&mut self, name: &Token) -> Token {
         self.serial += 1;
         name.with(format!("{}{}{}", name.text, super::text::LOCAL, self.serial))

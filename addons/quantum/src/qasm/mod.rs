@@ -1,4 +1,4 @@
-//! The layer between OpenQASM as people write it and the part of it that `prism-q` parses.
+//! The layer between OpenQASM as users write it and the part of it that `prism-q` parses.
 //!
 //! It rewrites source text, and evaluates nothing. The result is one text without includes, which is all that replicas get.
 //!
@@ -13,7 +13,7 @@
 //! | `widths.rs` | bit operations and angles, which the library computes without their widths |
 //! | `traps.rs` | the arithmetic of OpenQASM 2, and warnings about that of version 3 |
 //! | `gates.rs` | missing gates of `qelib1.inc`, and gates that are not unitary |
-//! | `text.rs` | the resulting text, and the library's errors with their places in the files |
+//! | `text.rs` | the resulting text, and the library's errors with their locations in the files |
 
 mod aliases;
 mod calls;
@@ -44,7 +44,7 @@ pub struct QasmFile {
     pub path: PathBuf,
     /// The values of its `input` declarations.
     pub inputs: BTreeMap<String, f64>,
-    /// True to leave out, with a warning, measurements of undeclared registers and gates that name a qubit twice.
+    /// True to omit, with a warning, measurements of undeclared registers and gates that name a qubit twice.
     pub lenient: bool,
 }
 

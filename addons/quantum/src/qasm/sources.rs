@@ -5,7 +5,7 @@ use std::{fs, io};
 use super::QasmError;
 use super::lexer::{Token, scan};
 
-/// The most bytes in a file and all that it includes.
+/// The maximum number of bytes in a file and all that it includes.
 const MAX_BYTES: u64 = 16 << 20;
 
 /// The longest chain of files that include each other.
@@ -34,7 +34,7 @@ struct Sources {
 
 impl Sources {
     fn text_of(&mut self, path: &Path) -> io::Result<String> {
-        // Opening a pipe would wait for ever.
+        // Opening a pipe would wait forever.
         if !fs::metadata(path)?.is_file() {
             return Err(io::Error::other("it is not a regular file"));
         }

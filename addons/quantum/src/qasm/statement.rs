@@ -1,7 +1,7 @@
 use super::QasmError;
 use super::lexer::{Token, after_group};
 
-/// The deepest nesting of blocks and calls of subroutines.
+/// The maximum nesting depth of blocks and calls of subroutines.
 pub(super) const MAX_DEPTH: usize = 64;
 
 /// A statement. Its tokens and heads are never empty, and their brackets are balanced.
@@ -28,7 +28,7 @@ impl Statement {
     }
 }
 
-/// Groups tokens into statements. Calibrations are left out: they say how a device pulses a gate, and not what the gate does.
+/// Groups tokens into statements. Calibrations are omitted: they say how a device pulses a gate, and not what the gate does.
 pub(super) fn parse(tokens: &[Token]) -> Result<Vec<Statement>, QasmError> {
     list(tokens, 0)
 }

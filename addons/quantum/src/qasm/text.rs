@@ -76,7 +76,7 @@ impl Lowered {
         parse_dynamic(&self.text).map_err(|error| self.explain(&error))
     }
 
-    /// Returns the place of each `while` in the files, by its line in the text.
+    /// Returns the location of each `while` in the files, by its line in the text.
     pub(crate) fn loops(&self) -> BTreeMap<usize, String> {
         let lines = (1..).zip(self.text.lines().zip(&self.origins));
         lines.filter(|(_, (text, _))| text.contains("while")).map(|(line, (_, at))| (line, at.to_string())).collect()
@@ -108,7 +108,7 @@ impl Lowered {
         program.map(|program| program.num_classical_bits()).map_err(problem)
     }
 
-    /// Returns a fault of the whole file.
+    /// Returns an error for the whole file.
     pub(crate) fn error(&self, message: impl Into<String>) -> QasmError {
         QasmError::new(&self.file, message)
     }

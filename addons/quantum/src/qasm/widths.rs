@@ -69,7 +69,7 @@ impl Lowering<'_> {
         Some((cast, if inner == at { end } else { after_group(tokens, at)? }))
     }
 
-    /// Refuses a comparison of a sum, a difference or a multiple of angles. The library would not take it modulo a full turn.
+    /// Rejects a comparison of a sum, a difference or a multiple of angles. The library would not take it modulo a full turn.
     pub(super) fn check_angles(&self, tokens: &[Token]) -> Result<(), QasmError> {
         let is_arithmetic = |at: usize| tokens.get(at).is_some_and(|token| token.is_any(&["+", "-", "*"]));
         let computed = tokens.iter().enumerate().find(|(at, token)| {

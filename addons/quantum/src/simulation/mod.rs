@@ -46,7 +46,7 @@ pub enum SimulationError {
         /// The unit of both.
         unit: String,
     },
-    /// The library has refused the circuit.
+    /// The library has rejected the circuit.
     #[error(transparent)]
     Refused(PrismError),
     /// The library has panicked with this message.
@@ -70,7 +70,7 @@ impl From<PrismError> for SimulationError {
 trait Work {
     /// Returns the number of steps.
     fn steps(&self) -> u64;
-    /// Returns the share of the work that the first `steps` steps are.
+    /// Returns the fraction of the work that the first `steps` steps are.
     fn share(&self, steps: u64) -> f64;
     /// Sets the state to that before the first step, or to one that [`Self::save`] has written.
     fn start(&mut self, saved: Option<&mut dyn Read>) -> Result<(), SimulationError>;

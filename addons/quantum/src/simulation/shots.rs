@@ -13,7 +13,7 @@ use crate::gang::Links;
 use crate::program::Compiled;
 use crate::{ControlFlow, Method, Noise, Observable, Results, Task};
 
-/// The most blocks that one shot may run.
+/// The maximum number of blocks that one shot may run.
 pub(super) const MAX_STEPS: u64 = 100_000;
 
 /// The number of batches of full size.

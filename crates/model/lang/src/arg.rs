@@ -29,7 +29,7 @@ pub(crate) struct Arg<'c, 'v> {
 }
 
 impl<'c, 'v> Arg<'c, 'v> {
-    /// The deepest nesting of values that are converted to JSON. Without a limit, a list that contains itself would never end.
+    /// The maximum nesting depth of values that are converted to JSON. Without a limit, a list that contains itself would never end.
     const MAX_DEPTH: usize = 64;
 
     pub(crate) fn new(
@@ -105,7 +105,7 @@ impl<'c, 'v> Arg<'c, 'v> {
         self.mismatch("a string", self.with_quotes())
     }
 
-    /// Returns the advice to put a plain value in quotes.
+    /// Returns a hint to put a plain value in quotes.
     pub(crate) fn with_quotes(&self) -> Option<String> {
         let plain = matches!(self.value.get_type(), "int" | "float" | "bool");
         plain.then(|| format!("put it in quotes: \"{}\"", self.value))
@@ -132,7 +132,7 @@ impl<'c, 'v> Arg<'c, 'v> {
         text.parse().map_err(|error: icefield_spec::InvalidName| self.reject::<()>(error.to_string(), help())).ok()
     }
 
-    /// Reads a whole number from `min` to `max`. `T` must be able to hold both.
+    /// Reads an integer from `min` to `max`. `T` must be able to hold both.
     pub(crate) fn integer<T: TryFrom<i64>>(&self, min: i64, max: i64) -> Option<T> {
         if self.value.get_type() != "int" {
             return self.mismatch("an integer", self.without_quotes());
@@ -147,7 +147,7 @@ impl<'c, 'v> Arg<'c, 'v> {
         self.reject(format!("{} must be {bound}", self.what()), None)
     }
 
-    /// Returns the advice to remove the quotes around a number.
+    /// Returns a hint to remove the quotes around a number.
     fn without_quotes(&self) -> Option<String> {
         let quoted = self.value.unpack_str().filter(|text| text.trim().parse::<i64>().is_ok());
         quoted.map(|text| format!("without the quotes: {}", text.trim()))
@@ -157,7 +157,7 @@ impl<'c, 'v> Arg<'c, 'v> {
         self.value.unpack_bool().or_else(|| self.mismatch("True or False", None))
     }
 
-    /// Returns the advice to call a function, if the value is its name or its argument in quotes.
+    /// Returns a hint to call a function, if the value is its name or its argument in quotes.
     fn as_call(&self, expected: &str) -> Option<String> {
         let text = self.value.unpack_str()?;
         let functions = || FUNCTIONS.iter().map(|function| function.doc.name);
@@ -206,7 +206,7 @@ impl<'c, 'v> Arg<'c, 'v> {
         )
     }
 
-    /// Reads an amount of a resource: a whole number, or bytes as text.
+    /// Reads an amount of a resource: an integer, or bytes as text.
     pub(crate) fn amount(&self) -> Option<Amount> {
         let expected = "an integer, or bytes like \"10GiB\"";
         if self.value.get_type() == "int" {
@@ -300,7 +300,7 @@ impl<'c, 'v> Arg<'c, 'v> {
         ComponentRef::from_value(self.value).is_some()
     }
 
-    /// Reads a component, which another function of the language made. `expected` says which functions are allowed.
+    /// Reads a component, which another builtin made. `expected` says which functions are allowed.
     pub(crate) fn component<T>(&self, expected: &str, pick: impl FnOnce(Component) -> Option<T>) -> Option<T> {
         let found = ComponentRef::from_value(self.value).and_then(|component| self.session.component(component.number));
         match found.and_then(|(component, _)| pick(component)) {

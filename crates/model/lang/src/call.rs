@@ -165,7 +165,7 @@ impl<'c, 'v> Call<'c, 'v> {
         self.session.report(report.help(format!("add {name} = {}", parameter.kind)));
     }
 
-    /// Returns the place of the argument for the parameter `name`.
+    /// Returns the location of the argument for the parameter `name`.
     pub(crate) fn step(&self, name: &'static str) -> Step {
         let position = self.doc.parameters.iter().position(|parameter| parameter.name == name);
         Step::Parameter { name, position: position.unwrap_or_default() }

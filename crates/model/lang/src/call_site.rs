@@ -13,7 +13,7 @@ pub(crate) struct CallSite {
 }
 
 impl CallSite {
-    /// Returns the place of the current call, or `None` if no file made the call.
+    /// Returns the location of the current call, or `None` if no file made the call.
     pub(crate) fn current(eval: &Evaluator<'_, '_, '_>) -> Option<Rc<Self>> {
         let frames = eval.call_stack().into_frames();
         let mut spans = frames.into_iter().rev().filter_map(|frame| frame.location);

@@ -10,7 +10,7 @@ use crate::functions::objective::UnresolvedObjective;
 use crate::infrastructure::DeclaredInfrastructure;
 use crate::report::Report;
 
-/// The declarations so far, and the place of each.
+/// The declarations so far, and the location of each.
 pub(crate) struct Declarations {
     /// The declared spec. It has a placeholder for the cluster's name until that is known.
     pub(crate) spec: Spec,
@@ -49,7 +49,7 @@ pub(crate) enum Kind {
     LogSinks,
 }
 
-/// The place of a declaration, and its invalid fields.
+/// The location of a declaration, and its invalid fields.
 pub(crate) struct Origin {
     pub(crate) site: Rc<CallSite>,
     pub(crate) broken: Vec<&'static str>,

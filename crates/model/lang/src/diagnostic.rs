@@ -9,13 +9,13 @@ pub struct Diagnostic {
     pub level: Level,
     /// The error, described in one line.
     pub message: String,
-    /// The place of the error, or `None` if it belongs to no place in a file.
+    /// The location of the error, or `None` if it belongs to no location in a file.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<SourceSpan>,
     /// A short label for the underlined text.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
-    /// Advice on how to fix the error.
+    /// A hint for fixing the error.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub help: Option<String>,
     /// Related information, such as the calls that led to the error, or the first of two declarations.
@@ -38,7 +38,7 @@ pub enum Level {
 pub struct Note {
     /// The text of the note.
     pub message: String,
-    /// The place that the note refers to, if any.
+    /// The location that the note refers to, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<SourceSpan>,
 }
@@ -73,7 +73,7 @@ pub struct Excerpt {
 }
 
 impl Diagnostic {
-    /// Creates an error without a place.
+    /// Creates an error without a location.
     pub fn error(message: impl Into<String>) -> Self {
         Self { level: Level::Error, message: message.into(), place: None, label: None, help: None, notes: Vec::new() }
     }
@@ -85,7 +85,7 @@ impl Diagnostic {
         self
     }
 
-    /// Limits the length of all texts, and moves further lines of the message into notes.
+    /// Limits the length of all strings, and moves further lines of the message into notes.
     pub(crate) fn tidy(&mut self) {
         let mut lines = self.message.lines().map(|line| clip(line, Self::MAX_TEXT)).filter(|line| !line.is_empty());
         let first = lines.next().unwrap_or_default();
@@ -110,7 +110,7 @@ impl SourceSpan {
     /// The longest line that is shown, in bytes. Longer lines are usually minified or generated.
     const MAX_LINE: usize = 2_000;
 
-    /// Creates the place for the bytes from `start` to `end` of a file's `text`.
+    /// Creates the location for the bytes from `start` to `end` of a file's `text`.
     pub(crate) fn new(file: &str, text: &str, start: usize, end: usize) -> Self {
         let start = floor_boundary(text, start);
         let end = floor_boundary(text, end).max(start);

@@ -6,7 +6,7 @@ use rustix::fs::{Mode, OFlags};
 
 use crate::loader::{LoadError, Loader};
 
-/// A loader for the regular text files in a directory. It follows symbolic links that stay within the directory.
+/// A loader for the regular text files in a directory. It follows symlinks that stay within the directory.
 #[derive(Debug, Clone)]
 pub struct DirectoryLoader {
     directory: PathBuf,

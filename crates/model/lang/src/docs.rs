@@ -2,7 +2,7 @@ use serde::Serialize;
 
 use crate::functions::FUNCTIONS;
 
-/// The documentation of a function of the language.
+/// The documentation of a builtin.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 pub struct FunctionDoc {
     /// The function's name.

@@ -36,7 +36,7 @@ pub enum Edit {
     },
 }
 
-/// A token with its place in the text.
+/// A token with its location in the text.
 type Placed = (usize, Token, usize);
 
 /// Returns `text` with a change applied; `None` if the value is not a literal.

@@ -45,8 +45,8 @@ impl Evaluation {
 
 /// Evaluates the file `root` and the files it loads. `vars` has the values for `var()`.
 ///
-/// The result depends only on the files' texts, `vars` and `limits`. A malicious file can exceed `limits` for a moment,
-/// or overflow the stack. Use [`crate::evaluate_isolated`] for untrusted files.
+/// The result depends only on the files' strings, `vars` and `limits`. A malicious file can exceed `limits` for a moment, or overflow the
+/// stack. Use [`crate::evaluate_isolated`] for untrusted files.
 pub fn evaluate(root: &str, loader: &dyn Loader, vars: &BTreeMap<String, String>, limits: &Limits) -> Evaluation {
     evaluate_for(None, root, loader, vars, limits)
 }

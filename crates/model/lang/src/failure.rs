@@ -57,7 +57,7 @@ pub(crate) fn out_of_memory(limit: u64) -> Diagnostic {
     Diagnostic::error(message).with_help("check for a runaway loop, or a list or string that grows without bound")
 }
 
-/// Explains a syntax error. The parser's messages name tokens of its grammar, but people think of brackets and commas.
+/// Explains a syntax error. The parser's messages name tokens of its grammar, but users think of brackets and commas.
 fn syntax(text: &str) -> Diagnostic {
     let text = text.strip_prefix("Parse error: ").unwrap_or(text);
     let within_brackets =

@@ -28,12 +28,12 @@ pub struct Request {
     pub team: Option<TeamContext>,
 }
 
-/// The largest answer of a worker, in bytes.
+/// The largest response of a worker, in bytes.
 const MAX_RESPONSE_BYTES: usize = 256 << 20;
 
-/// Evaluates `request` in a separate process. `worker` is a command that calls [`crate::worker_main`] with its standard
-/// input and output. This function returns soon after `limits.time` at the latest, whatever the file does. If a limit
-/// ended the worker, a diagnostic says which one.
+/// Evaluates `request` in a separate process. `worker` is a command that calls [`crate::worker_main`] with its stdin and stdout. This
+/// function returns soon after `limits.time` at the latest, whatever the file does. If a limit ended the worker, a diagnostic says which
+/// one.
 pub fn evaluate_isolated(worker: Command, request: &Request) -> Evaluation {
     let Limits { memory, time, .. } = request.limits;
     let limits = icefield_worker::Limits { memory: memory.saturating_add(STACK as u64), time, answer: MAX_RESPONSE_BYTES };

@@ -23,11 +23,11 @@
 //! | `module`, `loaded`, `resume` | a file: parsing, loading, running, continuing after a failed statement |
 //! | `session` | everything that an evaluation collects |
 //! | `call`, `arg` | a call of a function, and its arguments read as types |
-//! | `call_site`, `source` | the places of calls and of their arguments in the text |
+//! | `call_site`, `source` | the locations of calls and of their arguments in the text |
 //! | `blame`, `clue` | the way from a problem of the spec to the text that caused it |
 //! | `infrastructure`, `reference` | the declarations beside the spec, and values that only Terraform will know |
 //! | `diagnostic`, `render` | messages to the author, and their formatting |
-//! | `watch` | the place where a file is busy when it hits a limit |
+//! | `watch` | the location where a file is busy when it hits a limit |
 //! | `isolated`, `worker`, `directory` | the separate process, and access to the file system |
 
 mod arg;

@@ -19,7 +19,7 @@ pub enum LoadError {
     /// The path leads to a device, a pipe or a socket.
     #[error("it is not a regular file")]
     Special,
-    /// A symbolic link leads out of the root file's directory.
+    /// A symlink leads out of the root file's directory.
     #[error("a symlink points outside the project directory")]
     Outside,
     /// The file is too large.

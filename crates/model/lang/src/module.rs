@@ -34,7 +34,7 @@ pub(crate) struct Modules<'a> {
     loading: Vec<String>,
 }
 
-/// The place that loads a file. It is `None` for the root file.
+/// The location that loads a file. It is `None` for the root file.
 type LoadSite = Option<(Rc<Source>, Range<usize>)>;
 
 impl<'a> Modules<'a> {
@@ -53,7 +53,7 @@ impl<'a> Modules<'a> {
         Self { session, globals, global_names, modules: BTreeMap::new(), loading: Vec::new() }
     }
 
-    /// Runs the file at `path`, unless it has already run. `load_site` is the place that loads it.
+    /// Runs the file at `path`, unless it has already run. `load_site` is the location that loads it.
     pub(crate) fn module(&mut self, path: &str, load_site: LoadSite) -> Option<FrozenModule> {
         if let Some(module) = self.modules.get(path) {
             return module.clone();

@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-/// The deepest nesting of brackets, which is more than people write.
+/// The maximum nesting depth of brackets, which is more than users write.
 pub(crate) const MAX_BRACKETS: usize = 200;
 
 /// The brackets of a file that must be reported.

@@ -10,13 +10,13 @@ use crate::session::Session;
 use crate::source::range;
 use crate::{Diagnostic, SourceSpan};
 
-/// A diagnostic whose place has not been looked up yet.
+/// A diagnostic whose location has not been looked up yet.
 pub(crate) struct Report {
     pub(crate) location: Location,
     pub(crate) message: String,
     pub(crate) label: Option<String>,
     pub(crate) help: Option<String>,
-    /// A related message and its place.
+    /// A related message and its location.
     pub(crate) related: Option<(String, Location)>,
     /// The clue to the text to underline, and the calls that made the values in the location. The text is searched for in
     /// the location first, and then in these calls.
@@ -38,7 +38,7 @@ impl Report {
         self
     }
 
-    /// Looks up the place and makes a diagnostic.
+    /// Looks up the location and makes a diagnostic.
     fn into_diagnostic(self, session: &Session<'_>) -> Diagnostic {
         let mut notes: Vec<Note> = Vec::new();
         if let Some((message, location)) = &self.related {
@@ -87,13 +87,13 @@ fn place(session: &Session<'_>, location: &Location) -> Option<SourceSpan> {
     Some(source.place(source.locate(call.span, &location.steps)))
 }
 
-/// The reports of an evaluation. An error in a loop occurs many times, so duplicates are dropped, and only a few
-/// reports are kept for each place.
+/// The reports of an evaluation. An error in a loop occurs many times, so duplicates are dropped, and only a few reports are kept for each
+/// location.
 #[derive(Default)]
 pub(crate) struct Reports {
     /// The reports, in the order in which they were made.
     list: Vec<Report>,
-    /// The reports by their place.
+    /// The reports by their location.
     by_location: HashMap<LocationKey, LocationReports>,
     dropped: usize,
 }
@@ -101,7 +101,7 @@ pub(crate) struct Reports {
 /// A location without the callers of its call.
 type LocationKey = (FileSpan, Vec<Step>);
 
-/// The reports for one place.
+/// The reports for one location.
 #[derive(Default)]
 struct LocationReports {
     /// The positions of the reports in [`Reports::list`].
@@ -132,7 +132,7 @@ impl Reports {
 
     /// Returns the diagnostics, and the number of further ones that were dropped.
     pub(crate) fn finish(self, session: &Session<'_>) -> (Vec<Diagnostic>, usize) {
-        // The last report for a place mentions those that were dropped there.
+        // The last report for a location mentions those that were dropped there.
         let mut more: HashMap<usize, usize> = HashMap::new();
         for here in self.by_location.values() {
             if let Some(last) = here.listed.last()

@@ -23,7 +23,7 @@ pub(crate) struct Session<'a> {
     /// Every file that was requested, readable or not, in order.
     pub(crate) files: RefCell<Vec<String>>,
     pub(crate) reports: RefCell<Reports>,
-    /// Diagnostics whose place is already known.
+    /// Diagnostics whose location is already known.
     pub(crate) diagnostics: RefCell<Vec<Diagnostic>>,
     pub(crate) declarations: RefCell<Declarations>,
     pub(crate) notes: RefCell<Vec<String>>,

@@ -11,7 +11,7 @@ use crate::call_syntax::CallSyntax;
 use crate::clue::Clue;
 use crate::{Diagnostic, SourceSpan};
 
-/// The text of a file, and its syntax tree for finding places in it.
+/// The text of a file, and its syntax tree for finding locations in it.
 pub(crate) struct Source {
     pub(crate) path: String,
     pub(crate) text: String,

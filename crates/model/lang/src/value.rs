@@ -19,7 +19,7 @@ pub(crate) struct Extra<'e> {
     pub(crate) session: &'e Session<'e>,
 }
 
-/// A function of the language, by its index in [`FUNCTIONS`].
+/// A builtin, by its index in [`FUNCTIONS`].
 #[derive(Debug, ProvidesStaticType, NoSerialize, StarlarkPagable, Allocative)]
 pub(crate) struct Builtin {
     pub(crate) number: usize,

@@ -39,7 +39,7 @@ impl<'e> BeforeStmtFuncDyn<'e> for Watcher {
     }
 }
 
-/// Returns the place that the evaluation of `root` reaches when it has used up a fraction of `limits`.
+/// Returns the location that the evaluation of `root` reaches when it has used up a fraction of `limits`.
 pub(crate) fn current_location(
     root: &str,
     loader: &dyn Loader,

@@ -5,7 +5,7 @@ use crate::evaluate::evaluate_for;
 use crate::failure::out_of_memory;
 use crate::{Diagnostic, DirectoryLoader, Evaluation, LoadError, Loader, Request};
 
-/// The stack size of the evaluation, in bytes. It is enough for any nesting that people write, and unused pages cost nothing.
+/// The stack size of the evaluation, in bytes. It is enough for any nesting that users write, and unused pages cost nothing.
 pub(crate) const STACK: usize = 256 << 20;
 
 /// Runs the worker process: reads a [`Request`] from `input`, evaluates it, and writes the [`Evaluation`] to `output`.

@@ -25,7 +25,7 @@ impl Fleet<'_> {
     }
 }
 
-/// Returns the unit of each service and job of `spec`, by revision. This is [`Fleet::units`] when no rollout is under way.
+/// Returns the unit of each service and job of `spec`, by revision. This is [`Fleet::units`] when no rollout is in progress.
 ///
 /// Services with equal units share a revision and so an entry, which names the first of them in alphabetical order.
 pub fn units_of(spec: &ResolvedSpec) -> BTreeMap<Revision, PlannedUnit> {
@@ -39,9 +39,9 @@ pub fn units_of(spec: &ResolvedSpec) -> BTreeMap<Revision, PlannedUnit> {
     spec.services.iter().rev().map(unit).chain(spec.jobs.iter().rev().map(attempt)).collect()
 }
 
-/// Makes the config of one node from the replicas on it.
+/// Compiles the config of one node from the replicas on it.
 ///
-/// Leaves out a replica whose revision is not in [`Fleet::units`], since nothing could start it.
+/// Skips a replica whose revision is not in [`Fleet::units`], since nothing could start it.
 pub fn node_config<'a>(
     fleet: &Fleet<'_>,
     node: &FleetNode<'_>,
@@ -116,7 +116,7 @@ fn environment_of(spec: &Spec, service: &ServiceName) -> Option<(Name, Name)> {
     Some((namespace.clone(), quota.team.clone().filter(|team| team != namespace)?))
 }
 
-/// Makes the configs of all declared nodes, in the fleet's order.
+/// Compiles the configs of all declared nodes, in the fleet's order.
 pub fn compile(fleet: &Fleet<'_>, placement: &Placement) -> Vec<NodeConfig> {
     let mut by_node: BTreeMap<&Name, Vec<(ReplicaId, &Assignment)>> = BTreeMap::new();
     for (replica, assignment) in placement.iter() {

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{PlannedMesh, PlannedVolume, VolumeFetch, VolumeId, VolumeSend};
 
-/// The schema version of node configs. An agent refuses a config with any other.
+/// The schema version of node configs. An agent rejects a config with any other.
 pub const NODE_CONFIG_SCHEMA: u32 = 1;
 
 /// The desired state of one node. Equal configs have equal JSON and therefore equal hashes.
@@ -65,7 +65,7 @@ pub struct NodeConfig {
     /// The node's zone, if it has a proxy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
-    /// The node's satellite receiver.
+    /// The node's GNSS receiver.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub receiver: Option<GpsReceiver>,
 }
@@ -87,8 +87,8 @@ pub struct PlannedGateway {
 pub struct PlannedSystem {
     /// The system's store path: the built `config.system.build.toplevel`.
     pub path: StorePath,
-    /// The time at which the node was asked to activate this system, in milliseconds since 1970. A node that has rolled
-    /// back from a system tries it again only if this time is later.
+    /// The time at which the node was asked to activate this system, in milliseconds since the Unix epoch. A node that has rolled back from
+    /// a system tries it again only if this time is later.
     pub asked: Timestamp,
     /// True if the machine must reboot into this system. Otherwise it reboots only if the difference requires it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 #[schemars(with = "String")]
 pub struct VolumeId(u64);
 
-/// The error for a text that is not a [`VolumeId`].
+/// An error parsing a [`VolumeId`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid volume ID: expected one like vol-3f9a0c41d27be856")]
 pub struct InvalidVolumeId;

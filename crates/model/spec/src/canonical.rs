@@ -1,8 +1,8 @@
 use crate::{Problem, Problems, Revision, Spec};
 
 impl Spec {
-    /// Returns the canonical JSON: struct fields in their declared order, maps sorted by key, quantities in their exact
-    /// text, no white space. Equal specs give equal bytes.
+    /// Returns the canonical JSON: struct fields in their declared order, maps sorted by key, quantities in their exact text, no
+    /// whitespace. Equal specs give equal bytes.
     pub fn canonical_json(&self) -> String {
         serde_json::to_string(self).expect("a spec can be written as JSON")
     }

@@ -1,5 +1,5 @@
-//! Serialises a duration as its number of milliseconds, for `#[serde(with = "icefield_spec::plain_millis")]`. [`Millis`]
-//! itself is written as a text like `"2s"`.
+//! Serialises a duration as its number of milliseconds, for `#[serde(with = "icefield_spec::plain_millis")]`. [`Millis`] itself is written
+//! as a string like `"2s"`.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 

@@ -2,14 +2,14 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// An error in a spec: its place, a description, and advice.
+/// An error in a spec: its location, a description, and advice.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Problem {
     /// The dotted path of the value at fault: `services.web.ports.http`. It is empty for the spec as a whole.
     pub path: String,
     /// The description of the error.
     pub message: String,
-    /// Advice on how to fix the error, if there is any.
+    /// A hint for fixing the error, if there is any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub help: Option<String>,
     /// The dotted path of another value that contributes to the error.

@@ -12,7 +12,7 @@ pub struct Problems {
 }
 
 impl Problems {
-    /// The largest number of problems that are listed.
+    /// The maximum number of problems that are listed.
     pub const MAX_LISTED: usize = 100;
 
     /// Adds a problem, or only counts it if the list is full. Returns the problem, so that the caller can add details.

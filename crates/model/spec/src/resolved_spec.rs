@@ -47,7 +47,7 @@ impl Spec {
         let of_jobs = self.jobs.iter_mut().map(|(name, job)| (name, &mut job.rules, &mut job.after));
         for (user, rules, after) in of_services.chain(of_jobs) {
             let complete = |index: &ServiceIndex<'_>, name: &mut ServiceName| {
-                // Validation reports names that stand for nothing.
+                // Validation reports names that resolve to nothing.
                 if let Ok(found) = index.find(&name.clone().into(), user.namespace()) {
                     name.clone_from(found);
                 }
@@ -55,7 +55,7 @@ impl Spec {
             let Rules { affinity, anti_affinity, talks_to, .. } = rules;
             for (mut other, traffic) in std::mem::take(talks_to) {
                 complete(&services, &mut other);
-                // Two names may stand for one service.
+                // Two names may resolve to one service.
                 let known = talks_to.entry(other).or_default();
                 *known = traffic.max(*known);
             }
@@ -86,8 +86,7 @@ impl Spec {
         }
     }
 
-    /// Finds the service that `written` stands for in `namespace`, as [`ServiceIndex::find`] does. The namespaces must be
-    /// declared.
+    /// Finds the service that `written` resolves to in `namespace`, as [`ServiceIndex::find`] does. The namespaces must be declared.
     ///
     /// # Errors
     /// There is none, or several other namespaces have one.

@@ -76,13 +76,13 @@ impl Spec {
     pub const MIN_LEASE: Millis = Millis::new(2_000);
     /// The longest lease that can be declared.
     pub const MAX_LEASE: Millis = Millis::new(60_000);
-    /// The largest number of nodes in a spec.
+    /// The maximum number of nodes in a spec.
     pub const MAX_NODES: u64 = 200_000;
-    /// The largest number of bases, pools, namespaces, services, jobs and log sinks together.
+    /// The maximum number of bases, pools, namespaces, services, jobs and log sinks together.
     pub const MAX_DECLARATIONS: usize = 200_000;
 
-    /// Returns the largest number of replicas over all services: 200,000, or 25 for each node of a large fleet, up to two million.
-    /// Servers need memory for each replica, whether it fits on a node or not.
+    /// Returns the maximum number of replicas over all services: 200,000, or 25 for each node of a large fleet, up to two million. Servers
+    /// need memory for each replica, whether it fits on a node or not.
     pub fn max_replicas(&self) -> u64 {
         self.node_count().saturating_mul(25).clamp(200_000, 2_000_000)
     }
@@ -120,7 +120,7 @@ impl Spec {
 
     /// Iterates over every node of the fleet: first the nodes declared by name, in order, then each pool's nodes by number.
     ///
-    /// Nodes whose names would not be valid (because the pool's name is too long) are left out. [`Spec::validate`] reports them.
+    /// Nodes whose names would not be valid (because the pool's name is too long) are omitted. [`Spec::validate`] reports them.
     pub fn fleet(&self) -> impl Iterator<Item = FleetNode<'_>> {
         let named = self.nodes.iter().map(|(name, node)| FleetNode {
             name: name.clone(),
@@ -159,8 +159,7 @@ impl Spec {
         self.nodes.len() as u64 + self.pools.values().map(|pool| u64::from(pool.count)).sum::<u64>()
     }
 
-    /// Returns the number of replicas that the spec declares. A daemon counts once for every node, although its rules
-    /// may exclude some.
+    /// Returns the number of replicas that the spec declares. A daemon counts once forevery node, although its rules may exclude some.
     pub fn replica_count(&self) -> u64 {
         let nodes = self.node_count();
         let replicas = |service: &Service| if service.daemon { nodes } else { service.replicas.into() };

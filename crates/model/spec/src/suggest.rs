@@ -1,4 +1,4 @@
-/// The largest number of candidates that are compared. Each comparison takes a few microseconds.
+/// The maximum number of candidates that are compared. Each comparison takes a few microseconds.
 const MAX_CANDIDATES: usize = 10_000;
 
 /// Returns the candidate with the smallest edit distance to `word`, or `None` if none is near enough to be a likely typo.

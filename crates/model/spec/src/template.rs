@@ -51,7 +51,7 @@ pub enum Reference {
 pub struct TemplateError {
     /// The description of the error.
     pub message: String,
-    /// Advice on how to fix it, if there is any.
+    /// A hint for fixing it, if there is any.
     pub help: Option<String>,
     /// The line of the template, counted from 1.
     pub line: Option<usize>,
@@ -60,7 +60,7 @@ pub struct TemplateError {
 /// The data that a template is rendered with.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct TemplateData {
-    /// The texts by name: `cluster`, `service`, …
+    /// The strings by name: `cluster`, `service`, …
     pub texts: BTreeMap<String, String>,
     /// The replica's index.
     pub index: ReplicaIndex,
@@ -110,7 +110,7 @@ pub struct Peer {
     pub ports: BTreeMap<Name, u16>,
 }
 
-/// The texts that every replica has.
+/// The strings that every replica has.
 pub const TEXTS: [&str; 4] = ["address", "cluster", "node", "service"];
 
 /// The largest output of a template, in bytes.

@@ -20,7 +20,7 @@ pub use self::reference::references;
 use self::values::values;
 pub use self::worker::worker_main;
 
-/// The largest number of steps that rendering may take.
+/// The maximum number of steps that rendering may take.
 const MAX_STEPS: u64 = 1_000_000;
 
 /// Renders `template` with `data`.

@@ -2,15 +2,15 @@ use icefield_spec::template::TemplateError;
 use minijinja::machinery::{Token, WhitespaceConfig, tokenize};
 use minijinja::syntax::SyntaxConfig;
 
-/// The largest number of tokens in a pair of braces. By measurement, a thread with a stack of 2 MiB copes with three
-/// times as many. The same is true of [`MAX_BRANCHES`].
+/// The maximum number of tokens in a pair of braces. By measurement, a thread with a stack of 2 MiB copes with three times as many. The
+/// same is true of [`MAX_BRANCHES`].
 pub(super) const MAX_TAG_TOKENS: usize = 2_000;
 
 /// The largest number of `elif`s in a template.
 const MAX_BRANCHES: usize = 200;
 
-/// Refuses a template that is nested so deeply that parsing it could overflow the stack. The library limits the depth
-/// of brackets and blocks, but parses a chain (`a + a + a + …`) recursively without a limit.
+/// Rejects a template that is nested so deeply that parsing it could overflow the stack. The library limits the depth of brackets and
+/// blocks, but parses a chain (`a + a + a + …`) recursively without a limit.
 ///
 /// # Errors
 /// Returns the line at fault.

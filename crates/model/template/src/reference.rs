@@ -40,7 +40,7 @@ pub fn references(template: &str) -> Result<Vec<Reference>, TemplateError> {
     Ok(references)
 }
 
-/// Refuses `endpoints.a.b` if it would be both the port `b` of the service `a` and the service `b` of the namespace `a`.
+/// Rejects `endpoints.a.b` if it would be both the port `b` of the service `a` and the service `b` of the namespace `a`.
 fn check_endpoints(references: &[Reference]) -> Result<(), TemplateError> {
     let endpoints = || {
         references.iter().filter_map(|reference| match reference {

@@ -49,8 +49,8 @@ fn endpoints(all: &BTreeMap<ServiceRef, Vec<Peer>>) -> Value {
     Value::from_iter(entries.into_iter().map(|(name, entry)| (name, Value::from_object(entry))))
 }
 
-/// A value of the map `endpoints`: a service, a namespace, or both if they share a name. [`super::references`] refuses
-/// templates that would need an entry of both.
+/// A value of the map `endpoints`: a service, a namespace, or both if they share a name. [`super::references`] rejects templates that would
+/// need an entry of both.
 #[derive(Debug, Default)]
 struct Endpoints {
     own: Option<Arc<ServiceValue>>,

@@ -45,7 +45,7 @@ const TESTS: [(&str, fn()); 9] = [
     ("the_kernel_sets_the_limits", the_kernel_sets_the_limits),
 ];
 
-/// A template that doubles a text forty times.
+/// A template that doubles a string forty times.
 const DOUBLING: &str =
     r#"{% set n=namespace(x="aaaaaaaa") %}{% for i in range(40) %}{% set n.x=n.x~n.x %}{% endfor %}"#;
 

@@ -51,7 +51,7 @@ impl Record {
         object
     }
 
-    /// Returns the Deployment with the pods on trial, if there must be one beside `live`.
+    /// Returns the Deployment with the candidate pods, if there must be one beside `live`.
     pub fn next(&self, live: &Object) -> Option<Object> {
         if let Some(earlier) = &self.earlier {
             return earlier.next(live);
@@ -77,7 +77,7 @@ impl Record {
     }
 }
 
-/// Moves labels and selectors to the track of pods on trial.
+/// Moves labels and selectors to the track of candidate pods.
 fn retrack(value: &mut Value) {
     match value {
         Value::Object(fields) => {

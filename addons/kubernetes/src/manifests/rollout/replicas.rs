@@ -18,7 +18,7 @@ pub struct ReplicaCounts {
     pub desired: u32,
     /// The number of pods of any revision.
     pub present: u32,
-    /// The number of pods with its present template.
+    /// The number of pods with its current template.
     pub updated: u32,
     /// The number of pods of any revision that have been healthy for long enough.
     pub available: u32,
@@ -62,7 +62,7 @@ impl ReplicaCounts {
         Self { revision, is_current, is_job: false, desired, present, updated, available, failure: None }
     }
 
-    /// True if it has just the desired pods, all with its present template.
+    /// True if it has just the desired pods, all with its current template.
     pub const fn is_uniform(&self) -> bool {
         self.is_current && self.updated == self.desired && self.present == self.desired
     }

@@ -1,4 +1,4 @@
-//! Rollouts against a model of Kubernetes' controllers, with changes by people at any time.
+//! Rollouts against a model of Kubernetes' controllers, with changes by users at any time.
 
 use icefield_spec::{Share, Strategy};
 use proptest::prelude::*;
@@ -48,7 +48,7 @@ struct ModelCluster {
     record: Record,
     main: ModelDeployment,
     next: Option<ModelDeployment>,
-    /// True if the pods on trial never end, as on a dead node.
+    /// True if the candidate pods never terminate, as on a dead node.
     is_stuck: bool,
     now: i64,
 }

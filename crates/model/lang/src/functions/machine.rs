@@ -263,8 +263,8 @@ fn machine(call: &mut Call<'_, '_>, size: Option<MachineSize>) -> Machine {
     }
 }
 
-/// Leaves the CPU and memory that `call` does not declare to the node's agent. Until it reports them, a large machine is assumed, so
-/// that `check` and `plan` refuse nothing that may fit.
+/// Leaves the CPU and memory that `call` does not declare to the node's agent. Until it reports them, a large machine is assumed, so that
+/// `check` and `plan` reject nothing that may fit.
 fn detected(mut machine: Machine, call: &Call<'_, '_>) -> Machine {
     if !call.has("cpu") {
         machine = Machine { detect_cpu: true, cpu: Cpu::from_millis(256_000), ..machine };

@@ -133,13 +133,13 @@ pub(crate) static ALLOW: Function = Function {
 /// A rule whose service may not be declared yet.
 pub(crate) struct UnresolvedRule {
     service: ServiceName,
-    /// The place where its service is named.
+    /// The location where its service is named.
     place: Location,
     rule: Allow,
     origin: Origin,
 }
 
-/// Attaches each rule to its service, and makes the proxy eligible for every node.
+/// Attaches each rule to its service, and makes the proxy eligible forevery node.
 pub(crate) fn complete_mesh(session: &Session<'_>) {
     /// The maximum number of rules with unqualified service names, each of which scans all services.
     const SEARCHES: usize = 2_000;
@@ -163,7 +163,7 @@ pub(crate) fn complete_mesh(session: &Session<'_>) {
     }
 }
 
-/// Reads a list of texts. An empty one would look as if it allowed nothing.
+/// Reads a list of strings. An empty one would look as if it allowed nothing.
 fn non_empty_strings(arg: &Arg<'_, '_>) -> Option<Vec<String>> {
     match arg.items(|item| item.text())? {
         texts if texts.is_empty() => arg.reject("the list is empty", "remove it to allow all".to_owned()),

@@ -78,7 +78,7 @@ pub(crate) static SLO: Function = Function {
 pub(crate) struct UnresolvedObjective {
     name: Name,
     service: ServiceName,
-    /// The place where its service is named.
+    /// The location where its service is named.
     place: Location,
     objective: Objective,
 }

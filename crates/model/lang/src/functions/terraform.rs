@@ -209,7 +209,7 @@ pub(super) fn identifier(arg: &Arg<'_, '_>) -> Option<String> {
     arg.reject("invalid Terraform identifier", "use letters, digits, '_' and '-', and begin with a letter".to_owned())
 }
 
-/// Reads a text or a reference.
+/// Reads a string or a reference.
 pub(super) fn text(arg: &Arg<'_, '_>) -> Option<String> {
     ReferenceValue::text_of(arg.value()).map(str::to_owned).or_else(|| arg.text())
 }

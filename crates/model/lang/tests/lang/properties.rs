@@ -1,4 +1,4 @@
-//! Checks that any text can be evaluated: there is no panic, every place is in a file, and the result is a spec or an error.
+//! Checks that any text can be evaluated: there is no panic, every location is in a file, and the result is a spec or an error.
 
 use crate::common::{Texts, rendered, run};
 use icefield_lang::{Evaluation, Limits, evaluate};

@@ -24,9 +24,9 @@ pub struct Base {
     /// The nixpkgs to use instead of the one that `icefield build` uses by default: a path or a flake reference.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub nixpkgs: Option<String>,
-    /// A NixOS configuration in a flake to start from, written as for `nixos-rebuild --flake`: `".#web"` is
-    /// `nixosConfigurations.web` of the flake beside the declaration. The flake brings its own nixpkgs. A node of a
-    /// Colmena hive is `".#colmena.web"`, or `"./hive.nix#web"`.
+    /// A NixOS configuration in a flake to start from, written as for `nixos-rebuild --flake`: `".#web"` is `nixosConfigurations.web` of
+    /// the flake in the project directory. The flake brings its own nixpkgs. A node of a Colmena hive is `".#colmena.web"`, or
+    /// `"./hive.nix#web"`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub flake: Option<String>,
     /// A non-NixOS root file system to build images from: a tar archive or a directory, relative to the project directory.
@@ -48,7 +48,7 @@ pub struct Base {
     /// A command that checks a node after it has switched to a new system, in addition to its replicas' health checks.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub health: Option<Health>,
-    /// True if a node is rebooted for every new system, instead of only for a new kernel.
+    /// True if a node is rebooted forevery new system, instead of only for a new kernel.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub reboot: bool,
 }
@@ -101,7 +101,7 @@ pub struct NixModule {
     pub name: String,
     /// The module's source, written in Nix.
     pub text: String,
-    /// The path of its file, relative to the declaration's directory. With one, the module may refer to other files there.
+    /// The path of its file, relative to the project directory. With one, the module may refer to other files there.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub path: Option<String>,
 }

@@ -19,8 +19,8 @@ impl Privilege {
 
     /// Returns the entry in an agent's list of drivers that allows this there.
     ///
-    /// Servers refuse a heartbeat with an entry that is neither a user nor a [`Name`]. So the few groups
-    /// whose names cannot be part of one are listed by a hash.
+    /// Servers reject a heartbeat with an entry that is neither a user nor a [`Name`]. So the few groups whose names cannot be part of one
+    /// are listed by a hash.
     pub fn driver(&self) -> String {
         match self {
             Self::User(user) => user.driver(),

@@ -9,11 +9,11 @@ use crate::{Bytes, Cpu, Millis, Name, NixModule};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct PushPolicy {
-    /// The most repositories that one user may create.
+    /// The maximum number of repositories that one user may create.
     pub repositories: u32,
     /// The storage quota per user, across all repositories.
     pub storage: Bytes,
-    /// The most declarations of one team. Each branch has one.
+    /// The maximum number of stacks per team. Each branch has one.
     pub stacks: u32,
     /// The build timeout.
     pub build_time: Millis,
@@ -21,7 +21,7 @@ pub struct PushPolicy {
     pub build_memory: Bytes,
     /// The disk quota for a repository's builds, including their cache.
     pub build_disk: Bytes,
-    /// The most processes and threads of a build.
+    /// The maximum number of processes and threads of a build.
     pub build_processes: u32,
     /// The NixOS module that is added to every pushed virtual machine.
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -10,7 +10,7 @@ use crate::{Amount, Bytes, Cpu, Name, VolumeSource};
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct Quota {
-    /// The largest number of replicas.
+    /// The maximum number of replicas.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub replicas: Option<u32>,
     /// The limit on CPU time.

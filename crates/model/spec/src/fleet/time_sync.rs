@@ -41,7 +41,7 @@ pub enum TimeSync {
     },
     /// A grandmaster of the Precision Time Protocol.
     Ptp(Ptp),
-    /// A satellite receiver on the node.
+    /// A GNSS receiver on the node.
     Gps(Box<Gps>),
 }
 
@@ -65,7 +65,7 @@ pub struct Ptp {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Gps {
-    /// The serial line.
+    /// The serial port.
     pub receiver: GpsReceiver,
     /// The source of its pulse per second, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -84,7 +84,7 @@ pub struct Gps {
     pub serve_ptp: Option<Ptp>,
 }
 
-/// The serial line of a satellite receiver.
+/// The serial port of a GNSS receiver.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GpsReceiver {
@@ -100,7 +100,7 @@ pub struct GpsReceiver {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum Pulse {
-    /// A control pin of the receiver's serial line, which gpsd watches.
+    /// A control pin of the receiver's serial port, which gpsd watches.
     Serial,
     /// A device of the kernel, such as `/dev/pps0`.
     Device(String),

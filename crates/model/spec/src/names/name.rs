@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Name(Arc<str>);
 
-/// The error for a text that is not a [`Name`].
+/// An error parsing a [`Name`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid name {text:?}: {reason}")]
 pub struct InvalidName {
@@ -21,10 +21,10 @@ pub struct InvalidName {
 }
 
 impl Name {
-    /// The greatest length of a name, in bytes.
+    /// The maximum length of a name, in bytes.
     pub const MAX_LEN: usize = 63;
 
-    /// Checks `text` and makes a name of it.
+    /// Parses `text` as a name.
     pub fn new(text: &str) -> Result<Self, InvalidName> {
         let fail = |reason| {
             let text = text.chars().take(80).collect();

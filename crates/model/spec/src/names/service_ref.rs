@@ -68,7 +68,7 @@ impl fmt::Debug for ServiceRef {
     }
 }
 
-/// The error for a reference that stands for no service, or for several.
+/// The error for a reference that resolves to no service, or for several.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum NotFound {
     /// No service has the name.

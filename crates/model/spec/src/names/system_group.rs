@@ -11,7 +11,7 @@ use super::system_user::account_name;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SystemGroup(String);
 
-/// The error for a text that is not a [`SystemGroup`].
+/// An error parsing a [`SystemGroup`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid group {text:?}: {reason}")]
 pub struct InvalidSystemGroup {
@@ -20,7 +20,7 @@ pub struct InvalidSystemGroup {
 }
 
 impl SystemGroup {
-    /// Checks `text` and makes a group of it. Group ID 0 becomes `root`.
+    /// Parses `text` as a group. Group ID 0 becomes `root`.
     ///
     /// # Errors
     /// Fails if `text` is neither a name that `groupadd` would accept nor a group ID that a process can have.

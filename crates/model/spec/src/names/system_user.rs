@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SystemUser(String);
 
-/// The error for a text that is not a [`SystemUser`].
+/// An error parsing a [`SystemUser`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid system user {text:?}: {reason}")]
 pub struct InvalidSystemUser {
@@ -18,7 +18,7 @@ pub struct InvalidSystemUser {
 }
 
 impl SystemUser {
-    /// The greatest length of a name that every system accepts, in bytes (glibc's `UT_NAMESIZE` without the terminating NUL).
+    /// The maximum length of a name that every system accepts, in bytes (glibc's `UT_NAMESIZE` without the terminating NUL).
     pub const MAX_LEN: usize = 31;
 
     /// The entry in an agent's list of drivers that allows services to run as any user there.
@@ -29,7 +29,7 @@ impl SystemUser {
         Self("root".into())
     }
 
-    /// Checks `text` and makes a user of it. User ID 0 becomes [`Self::root`].
+    /// Parses `text` as a user. User ID 0 becomes [`Self::root`].
     ///
     /// # Errors
     /// Fails if `text` is neither a name that `useradd` would accept nor a user ID that a process can have.

@@ -21,9 +21,9 @@ pub(crate) fn port_variable(service: &ServiceRef, port: &Name) -> String {
 }
 
 impl Unit {
-    /// Returns the variables with the host names and fixed ports of the services that this unit uses, for a replica in
-    /// `cluster`. `names` has the services that the unit does not call by their full names. A variable that the unit
-    /// declares itself takes precedence and is left out.
+    /// Returns the variables with the host names and fixed ports of the services that this unit uses, for a replica in `cluster`. `names`
+    /// has the services that the unit does not call by their full names. A variable that the unit declares itself takes precedence and is
+    /// omitted.
     pub fn discovery_variables(
         &self,
         cluster: &str,

@@ -72,7 +72,7 @@ pub enum AcmeChallenge {
     Http,
     /// TLS-ALPN-01: a certificate on port 443 (RFC 8737).
     TlsAlpn,
-    /// DNS-01: a TXT record, which this command of the leading server sets.
+    /// DNS-01: a TXT record, which this command of the leader sets.
     Dns(Vec<String>),
 }
 
@@ -81,7 +81,7 @@ impl Acme {
     pub const LETS_ENCRYPT: &str = "https://acme-v02.api.letsencrypt.org/directory";
     /// The name of the secret with the ACME accounts, and the name prefix of the certificate secrets.
     pub const SECRET: &str = "icefield-acme";
-    /// The most host names of one gateway. All their certificates are one secret.
+    /// The maximum number of host names of one gateway. All their certificates are one secret.
     pub const MAX_HOSTS: usize = 100;
 }
 
@@ -92,7 +92,7 @@ impl Gateway {
     pub const HTTPS: &str = "https";
     /// The default of [`Self::connections`].
     pub const CONNECTIONS: u32 = 5_000;
-    /// The most routes of one gateway.
+    /// The maximum number of routes of one gateway.
     pub const MAX_ROUTES: usize = 1_000;
 
     /// Returns the ports of services that traffic goes to.
@@ -124,7 +124,7 @@ impl Gateway {
         self.routes.iter().map(|route| route.host.as_str()).filter(|host| !host.is_empty()).collect()
     }
 
-    /// Returns the secrets that the declaration names.
+    /// Returns the secrets that the spec refers to.
     pub fn secret_names(&self) -> BTreeSet<Name> {
         let certificates = match &self.tls {
             Some(GatewayTls::Secrets { secrets }) => secrets.as_slice(),

@@ -8,7 +8,7 @@ use crate::ServiceName;
 /// The request counters that a gateway reports to its agent through a file.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct GatewayReport {
-    /// The start of the worker process, in milliseconds since 1970. Each worker counts from zero.
+    /// The start of the worker process, in milliseconds since the Unix epoch. Each worker counts from zero.
     pub worker: u64,
     /// The requests on the routes to each service.
     pub services: BTreeMap<ServiceName, RoutedRequests>,

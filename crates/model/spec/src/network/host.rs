@@ -11,13 +11,13 @@ pub const CLOUD_METADATA_NETWORKS: [&str; 3] = ["169.254.0.0/16", "100.100.100.2
 
 /// The address of a machine: an IP address or a host name (RFC 1123, plus `_`, which some networks use).
 ///
-/// The address is written into other machines' configuration files, host lists and URLs. So it contains no port, scheme
-/// or white space. IP addresses are kept in their canonical form, IPv6 without brackets.
+/// The address is written into other machines' configuration files, host lists and URLs. So it contains no port, scheme or whitespace. IP
+/// addresses are kept in their canonical form, IPv6 without brackets.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(transparent)]
 pub struct Host(String);
 
-/// The error for a text that is not a [`Host`].
+/// An error parsing a [`Host`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid host {text:?}: {reason}")]
 pub struct InvalidHost {

@@ -17,7 +17,7 @@ use crate::{Name, Revision, Run, Service, ServiceName, Spec};
 pub struct Mesh {
     /// True if the ports of its services stay open for connections that do not come through the mesh.
     pub permissive: bool,
-    /// True if calls that no rule allows are only reported. Otherwise they are refused, too.
+    /// True if calls that no rule allows are only reported. Otherwise they are rejected, too.
     pub report_only: bool,
     /// True if the measured traffic between services counts for their placement, and calls prefer the caller's own node.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
@@ -92,7 +92,7 @@ impl Mesh {
     pub const OUTBOUND: &str = "outbound";
     /// The number of that port.
     pub const OUTBOUND_PORT: u16 = 7704;
-    /// The most rules of one service.
+    /// The maximum number of rules of one service.
     pub const MAX_RULES: usize = 200;
 
     /// True if the name of a port says that it speaks HTTP.

@@ -88,7 +88,7 @@ pub struct Flow {
 impl Flow {
     /// The file in which the proxy lists the largest flows of its node's callers. It is in its working directory.
     pub const FILE: &str = "traffic.json";
-    /// The most flows of one node.
+    /// The maximum number of flows of one node.
     pub const OF_NODE: usize = 256;
 }
 

@@ -100,7 +100,7 @@ pub struct PortRange {
     last: u16,
 }
 
-/// The error for a text that is not a [`PortRange`].
+/// An error parsing a [`PortRange`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid port range {0:?}: expected one like \"20000-31999\"")]
 pub struct InvalidPortRange(String);

@@ -29,7 +29,7 @@ pub struct Route {
     /// Headers to set in requests. An empty value removes the header.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub request_headers: BTreeMap<String, String>,
-    /// Headers to set in answers. An empty value removes the header.
+    /// Headers to set in responses. An empty value removes the header.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub response_headers: BTreeMap<String, String>,
     /// The maximum request body size.
@@ -50,7 +50,7 @@ pub struct Route {
     /// True to compress text responses for clients that accept gzip.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub compress: bool,
-    /// The answer while no replica can be reached.
+    /// The response while no replica can be reached.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fallback: Option<Page>,
 }
@@ -85,7 +85,7 @@ pub struct Backend {
     pub weight: u16,
 }
 
-/// A fixed answer.
+/// A fixed response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Page {
@@ -134,7 +134,7 @@ pub enum RouteAuth {
         to: Backend,
         /// The path of the auth request.
         path: String,
-        /// The headers of its answer that are added to the request. Clients cannot set them.
+        /// The headers of its response that are added to the request. Clients cannot set them.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         headers: Vec<String>,
     },

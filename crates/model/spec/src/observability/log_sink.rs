@@ -47,7 +47,7 @@ pub enum SinkTarget {
         /// The transport.
         protocol: SyslogProtocol,
     },
-    /// A program on each node. It gets lines of JSON on its standard input.
+    /// A program on each node. It gets lines of JSON on stdin.
     Command {
         /// The program and its arguments.
         command: Vec<String>,

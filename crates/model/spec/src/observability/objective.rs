@@ -48,11 +48,11 @@ impl Objective {
     pub const MIN_WINDOW: Millis = Millis::new(3_600_000);
     /// The maximum and default window, which equals the metrics retention.
     pub const MAX_WINDOW: Millis = Millis::new(30 * 24 * 3_600_000);
-    /// The most objectives of one service.
+    /// The maximum number of SLOs of one service.
     pub const PER_SERVICE: usize = 8;
-    /// The most objectives of one namespace.
+    /// The maximum number of SLOs of one namespace.
     pub const PER_NAMESPACE: usize = 100;
-    /// The most objectives of all namespaces together, and of the services without one.
+    /// The maximum number of SLOs of all namespaces together, and of the services without one.
     pub const MAX_TOTAL: usize = 1_000;
 
     /// Returns the error budget: the share that may be bad, from 0 to 1.
@@ -78,7 +78,7 @@ impl Percent {
     }
 }
 
-/// A number that is no [`Percent`].
+/// A number that is out of range for [`Percent`].
 #[derive(Debug, Clone, Copy, PartialEq, thiserror::Error)]
 #[error("{0} is not a percentage above 0 and below 100")]
 pub struct InvalidPercent(f64);

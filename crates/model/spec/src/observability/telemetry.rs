@@ -60,7 +60,7 @@ pub enum AlertReceiver {
     },
     /// Mailboxes.
     Email(EmailReceiver),
-    /// A program on the leading server that reads each alert as JSON.
+    /// A program on the leader that reads each alert as JSON.
     Command {
         /// The name of a program in the server's directory for alerts, and its arguments.
         command: Vec<String>,

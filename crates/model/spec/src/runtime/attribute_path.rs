@@ -8,7 +8,7 @@ use std::str::{Chars, FromStr};
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct AttributePath(Vec<String>);
 
-/// The error for a text that is not an [`AttributePath`].
+/// An error parsing an [`AttributePath`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidAttributePath {
     /// There is nothing before, between or after the dots.

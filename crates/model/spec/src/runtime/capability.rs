@@ -54,7 +54,7 @@ const NAMES: [&str; 41] = [
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Capability(u8);
 
-/// The error for a text that is not a [`Capability`].
+/// An error parsing a [`Capability`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("unknown Linux capability {0:?}")]
 pub struct InvalidCapability(String);

@@ -14,7 +14,7 @@ pub struct Container {
     /// The command to run instead of the image's own. It follows the entry point.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub command: Vec<String>,
-    /// The entry point, instead of the image's own. The image's command is then left out, too.
+    /// The entry point, instead of the image's own. The image's command is then omitted, too.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub entrypoint: Option<Vec<String>>,
     /// The user within the container, instead of the image's own: `USER` or `USER:GROUP`, by name or number.

@@ -13,9 +13,9 @@ use crate::{NixSource, StorePath};
 pub enum Image {
     /// An image in a registry, with its tag or digest; see [`ImageReference`].
     Registry(String),
-    /// An archive beside the declaration, as `podman save` or `docker save` writes it.
+    /// An archive in the project directory, as `podman save` or `docker save` writes it.
     Archive {
-        /// The archive's path, relative to the directory of the declaration.
+        /// The archive's path, relative to the project directory.
         archive: String,
     },
     /// An image that `podman build` makes.
@@ -33,8 +33,7 @@ pub enum Image {
 pub struct Dockerfile {
     /// The build context, relative to the project directory.
     pub context: String,
-    /// The file with the instructions, relative to the directory of the declaration. By default, it is `Containerfile` or
-    /// `Dockerfile` in the context.
+    /// The file with the instructions, relative to the project directory. By default, it is `Containerfile` or `Dockerfile` in the context.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub file: Option<String>,
     /// The stage to build, if not the last one.
@@ -68,7 +67,7 @@ pub struct ImageFiles {
 impl ImageFiles {
     /// The name of the file in each package.
     pub const BLOB: &str = "blob";
-    /// The most layers of an image. Overlay file systems allow no more.
+    /// The maximum number of layers of an image. Overlay file systems allow no more.
     pub const MAX_LAYERS: usize = 127;
 
     /// Returns all packages.
@@ -90,7 +89,7 @@ pub struct ImageReference {
     pub digest: Option<String>,
 }
 
-/// The error for a text that is not an [`ImageReference`].
+/// An error parsing an [`ImageReference`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid image reference {text:?}: {reason}")]
 pub struct InvalidImage {
@@ -102,7 +101,7 @@ impl ImageReference {
     /// The registry of names that have none.
     pub const DOCKER_HUB: &str = "docker.io";
 
-    /// True if a text is a SHA-256 digest in the notation of images.
+    /// True if a string is a SHA-256 digest in the notation of images.
     pub fn is_digest(text: &str) -> bool {
         let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
         text.strip_prefix("sha256:").is_some_and(|digits| digits.len() == 64 && digits.bytes().all(is_digit))

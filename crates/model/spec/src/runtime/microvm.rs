@@ -66,7 +66,7 @@ pub struct VmSettings {
     /// The number of vCPUs. By default, it is the unit's `cpu`, rounded up.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub vcpus: Option<u8>,
-    /// The longest time from the start until the guest is ready, if not [`VmSettings::BOOT_TIMEOUT`].
+    /// The maximum time from the start until the guest is ready, if not [`VmSettings::BOOT_TIMEOUT`].
     #[serde(skip_serializing_if = "Option::is_none")]
     pub boot_timeout: Option<Millis>,
     /// True if replicas resume a snapshot of the booted kernel. They then share the layout of its memory.
@@ -77,7 +77,7 @@ pub struct VmSettings {
 impl VmSettings {
     /// The default of [`Self::boot_timeout`]: two minutes, which is enough without KVM.
     pub const BOOT_TIMEOUT: Millis = Millis::new(120_000);
-    /// The most vCPUs. Firecracker allows no more.
+    /// The maximum number of vCPUs. Firecracker allows no more.
     pub const MAX_VCPUS: u8 = 32;
 
     fn is_default(&self) -> bool {
@@ -97,6 +97,6 @@ pub enum Vmm {
 }
 
 impl Vmm {
-    /// All monitors, each with the word that declares it.
+    /// All monitors, by name.
     pub const ALL: [(&'static str, Self); 2] = [("qemu", Self::Qemu), ("firecracker", Self::Firecracker)];
 }

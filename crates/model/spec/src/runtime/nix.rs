@@ -17,12 +17,11 @@ pub enum NixSource {
     Text(NixText),
 }
 
-/// A Nix file beside the declaration. The spec contains only its path; changes to the file and its imports show in the
-/// built closures.
+/// A Nix file in the project directory. The spec contains only its path; changes to the file and its imports show in the built closures.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct NixFile {
-    /// The file's path, relative to the directory of the declaration.
+    /// The file's path, relative to the project directory.
     pub file: String,
     /// The attribute path to select from the file's value. If it is empty, the whole value is used.
     #[serde(default, skip_serializing_if = "String::is_empty")]

@@ -10,17 +10,17 @@ use crate::StorePath;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "kind", rename_all = "lowercase", deny_unknown_fields)]
 pub enum Package {
-    /// A directory beside the declaration.
+    /// A directory in the project directory.
     Directory {
-        /// The directory's path, relative to the directory of the declaration; `.` is that directory itself.
+        /// The directory's path, relative to the project directory; `.` is that directory itself.
         path: String,
-        /// Patterns of the names and paths that are left out.
+        /// Patterns of the names and paths that are omitted.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         exclude: Vec<String>,
     },
-    /// A single file beside the declaration, such as a kernel.
+    /// A single file in the project directory, such as a kernel.
     File {
-        /// The file's path, relative to the directory of the declaration.
+        /// The file's path, relative to the project directory.
         path: String,
     },
     /// An archive or a single program, which `icefield` downloads.

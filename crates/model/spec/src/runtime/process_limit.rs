@@ -31,7 +31,7 @@ pub enum LimitedResource {
 }
 
 impl LimitedResource {
-    /// All resources, each with the word that declares it. The order is that of the variants.
+    /// All resources, by name. The order is that of the variants.
     pub const ALL: [(&'static str, Self); 10] = [
         ("core", Self::Core),
         ("cpu", Self::Cpu),
@@ -45,7 +45,7 @@ impl LimitedResource {
         ("stack", Self::Stack),
     ];
 
-    /// Returns the word that declares it, such as `nofile`.
+    /// Returns its name, such as `nofile`.
     pub const fn word(self) -> &'static str {
         Self::ALL[self as usize].0
     }

@@ -158,7 +158,7 @@ impl Run {
         }
     }
 
-    /// Returns the packages that the declaration names. The parts of an image are not among them.
+    /// Returns the packages that the spec refers to. The parts of an image are not among them.
     pub fn packages(&self) -> Vec<&Package> {
         match self {
             Self::Package { package, .. } => vec![package],

@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StorePath(String);
 
-/// The error for a text that is not a [`StorePath`].
+/// An error parsing a [`StorePath`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a store path: {reason}")]
 pub struct InvalidStorePath {
@@ -17,10 +17,10 @@ pub struct InvalidStorePath {
 }
 
 impl StorePath {
-    /// The greatest length in bytes. File systems do not accept longer paths.
+    /// The maximum length in bytes. File systems do not accept longer paths.
     pub const MAX_LEN: usize = 4_000;
 
-    /// Checks `text` and makes a store path of it.
+    /// Parses `text` as a store path.
     ///
     /// # Errors
     /// Fails if `text` is not absolute, contains an empty part, `.` or `..`, or does not end in a hash and a name.

@@ -16,11 +16,11 @@ use crate::{Millis, Name, Service, Spec};
 pub struct Autoscale {
     /// The minimum number of replicas.
     pub min: u32,
-    /// The most replicas.
+    /// The maximum number of replicas.
     pub max: u32,
     /// The target load per replica.
     pub target: LoadTarget,
-    /// The longest time for which replicas stay after they were last needed.
+    /// The maximum time for which replicas stay after they were last needed.
     pub scale_down_delay: Millis,
     /// The period of the load's seasonality.
     pub day: Millis,
@@ -108,7 +108,7 @@ impl Spec {
 #[schemars(with = "f64")]
 pub struct Level(u64);
 
-/// A number that is no [`Level`].
+/// A number that is out of range for [`Level`].
 #[derive(Debug, Clone, Copy, PartialEq, thiserror::Error)]
 #[error("invalid target {0}: must be from 0.001 to 10^12")]
 pub struct InvalidLevel(f64);

@@ -14,10 +14,10 @@ pub struct Condition {
     /// The node has the label (`true`), or does not have it (`false`).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub exists: Option<bool>,
-    /// The node has the label, and its value is a whole number of at least this.
+    /// The node has the label, and its value is an integer of at least this.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at_least: Option<i64>,
-    /// The node has the label, and its value is a whole number of at most this.
+    /// The node has the label, and its value is an integer of at most this.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at_most: Option<i64>,
 }
@@ -28,7 +28,7 @@ impl Condition {
         Self { any_of: Some(values.into_iter().map(Into::into).collect()), ..Self::default() }
     }
 
-    /// True if a node fulfils the condition. `value` is the value of the node's label, or `None` if the node lacks the label.
+    /// True if a node satisfies the condition. `value` is the value of the node's label, or `None` if the node lacks the label.
     pub fn admits(&self, value: Option<&str>) -> bool {
         let Some(value) = value else {
             let expected = self.any_of.is_some() || self.exists == Some(true);

@@ -18,7 +18,7 @@ pub struct Policy {
     /// Resources for which replicas may use a node's reserve, at a cost.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub soft_reserve: Vec<SoftReserve>,
-    /// The treatment of nodes that show signs of failing.
+    /// The policy for nodes that show signs of failing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub risks: Option<RiskPolicy>,
     /// Automatic rebalancing.
@@ -30,7 +30,7 @@ pub struct Policy {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RebalanceRule {
-    /// The time between two plans. Each reserves room for the load that is expected within twice this time.
+    /// The time between two plans. Each reserves capacity for the load that is expected within twice this time.
     pub interval: Millis,
     /// The minimum cost reduction in points, unless the moves free capacity for reservations.
     pub min_gain: u32,
@@ -57,12 +57,12 @@ pub enum SolverChoice {
 }
 
 impl SolverChoice {
-    /// All choices, each with its word.
+    /// All choices, by name.
     pub const ALL: [(&'static str, Self); 3] =
         [("auto", Self::Auto), ("search", Self::Search), ("bifurcation", Self::Bifurcation)];
 }
 
-/// The treatment of nodes that show signs of failing.
+/// The policy for nodes that show signs of failing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum RiskPolicy {
@@ -82,7 +82,7 @@ pub struct Balance {
     pub resource: String,
     /// The resource that must be free along with it: `"memory"`.
     pub with: String,
-    /// The amount of `with` that should be free for each free unit of `resource`. If `with` is `"cpu"`, in thousandths of a core.
+    /// The amount of `with` that should be free for each free unit of `resource`. If `with` is `"cpu"`, in millicores.
     pub amount: Amount,
     /// The cost, in points, of each free unit of `resource` that has no free `with` to go with it.
     pub weight: u32,

@@ -15,9 +15,9 @@ impl Spec {
     /// Returns a problem for each service and job whose priority exceeds the
     /// [`max_priority`](crate::Quota::max_priority) of its namespace.
     ///
-    /// `applied` is the spec that this one would replace. Declarations that are unchanged since then, under an
-    /// unchanged limit, are exempt: people who deploy other services cannot change them, and nobody gains by them. This
-    /// check is not part of [`Spec::validate`], because a file does not tell which spec is in force.
+    /// `applied` is the spec that this one would replace. Declarations that are unchanged since then, under an unchanged limit, are exempt:
+    /// users who deploy other services cannot change them, and nobody gains by them. This check is not part of [`Spec::validate`], because
+    /// a file does not tell which spec is applied.
     pub fn excessive_priorities(&self, applied: Option<&Self>) -> Problems {
         let services = self.services.iter().filter_map(|(name, service)| {
             let namespace = service.namespace.as_ref()?;

@@ -44,7 +44,7 @@ pub struct Rules {
 impl Rules {
     /// The highest cost of moving a replica.
     pub const MAX_MOVE_COST: u32 = 10_000;
-    /// The most traffic per second with one service.
+    /// The maximum traffic per second with one service.
     pub const MAX_TRAFFIC: Bytes = Bytes::new(100 << 30);
 }
 

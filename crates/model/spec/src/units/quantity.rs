@@ -9,7 +9,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::suggest::likely_unit;
 
-/// The error for a text or number that is not a quantity.
+/// The error for a string or number that is not a quantity.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{given} is not {kind}: {reason}")]
 pub struct InvalidQuantity {
@@ -26,7 +26,7 @@ impl InvalidQuantity {
     }
 }
 
-/// CPU time in thousandths of a core: `"500m"`, `0.5` and `"0.5"` are all half a core.
+/// CPU time in millicores: `"500m"`, `0.5` and `"0.5"` are all half a core.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Cpu(u64);
 
@@ -130,12 +130,12 @@ impl Cpu {
     const KIND: &'static str = "an amount of CPU";
     const SUFFIXES: &'static [Suffix] = &[suffix("", 1000), suffix("m", 1)];
 
-    /// Creates an amount from thousandths of a core.
+    /// Creates an amount from millicores.
     pub const fn from_millis(millis: u64) -> Self {
         Self(millis)
     }
 
-    /// Returns the amount in thousandths of a core.
+    /// Returns the amount in millicores.
     pub const fn millis(self) -> u64 {
         self.0
     }
@@ -298,7 +298,7 @@ impl fmt::Display for Millis {
     }
 }
 
-/// Implements serde and JSON Schema for a quantity, which is written as its canonical text and read from a text or a number.
+/// Implements serde and JSON Schema for a quantity, which is written as its canonical text and read from a string or a number.
 macro_rules! quantity_serde {
     ($type:ident, $number:expr, $pattern:literal, $description:literal) => {
         impl $type {

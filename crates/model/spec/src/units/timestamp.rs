@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Millis;
 
-/// A point in time, in milliseconds since 1970 (UTC). In JSON it is that number.
+/// A point in time, in milliseconds since the Unix epoch (UTC). In JSON it is that number.
 ///
 /// Arithmetic saturates at [`Self::EPOCH`] and [`Self::MAX`]. Subtracting a later time gives a zero duration, to tolerate clock skew.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize)]
@@ -18,12 +18,12 @@ impl Timestamp {
     /// The latest time.
     pub const MAX: Self = Self(u64::MAX);
 
-    /// Creates a time from the milliseconds since 1970.
+    /// Creates a time from the milliseconds since the Unix epoch.
     pub const fn from_millis(millis: u64) -> Self {
         Self(millis)
     }
 
-    /// Returns the milliseconds since 1970.
+    /// Returns the milliseconds since the Unix epoch.
     pub const fn millis(self) -> u64 {
         self.0
     }

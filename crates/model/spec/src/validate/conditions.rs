@@ -4,7 +4,7 @@ use super::Check;
 use crate::Condition;
 
 impl Check<'_> {
-    /// Reports a condition that no value of the label can fulfil.
+    /// Reports a condition that no value of the label can satisfy.
     pub(super) fn condition(&mut self, path: &str, label: &str, condition: &Condition) {
         let at = format!("{path}.require.{label}");
         let Condition { any_of, none_of, exists, at_least, at_most } = condition;
@@ -29,8 +29,8 @@ impl Check<'_> {
         }
     }
 
-    /// True if one of `values` fulfils the other parts of the condition. Both lists may be long, so the excluded values
-    /// are searched as a set.
+    /// True if one of `values` satisfies the other parts of the condition. Both lists may be long, so the excluded values are searched as a
+    /// set.
     fn admits_any(&self, condition: &Condition, values: &[String]) -> bool {
         let excluded: BTreeSet<&String> = condition.none_of.iter().collect();
         let others = Condition { any_of: None, none_of: Vec::new(), ..*condition };

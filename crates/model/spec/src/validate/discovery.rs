@@ -30,7 +30,7 @@ impl Content<'_> {
 }
 
 impl<'a> Check<'a> {
-    /// Returns the names of the variables that describe the services a unit uses, as they will be once the spec is in force.
+    /// Returns the names of the variables that describe the services a unit uses, as they will be once the spec is applied.
     pub(super) fn discovery_variables(&self, unit: &Unit) -> BTreeSet<String> {
         self.discovery_contents(unit).into_iter().map(|(variable, _)| variable).collect()
     }

@@ -5,7 +5,7 @@ use super::syntax::is_variable;
 use crate::template::{MAX_OUTPUT, Reference};
 use crate::{FileContent, Name, Run, Unit, file_variable};
 
-/// The largest number of files of a unit.
+/// The maximum number of files of a unit.
 const MAX_FILES: usize = 100;
 const MAX_PATH_LEN: usize = 200;
 

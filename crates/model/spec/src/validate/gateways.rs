@@ -10,7 +10,7 @@ use crate::{
 const MAX_SIZE: usize = 1 << 20;
 /// The longest path or URL.
 const MAX_TEXT: usize = 1_024;
-/// The most services of one route.
+/// The maximum number of services of one route.
 const MAX_BACKENDS: usize = 16;
 
 impl Check<'_> {
@@ -207,7 +207,7 @@ impl Check<'_> {
     }
 }
 
-/// True if a text is one plain path, or one with `/*` at its end.
+/// True if a string is one plain path, or one with `/*` at its end.
 pub(super) fn is_path_pattern(pattern: &str) -> bool {
     is_plain_path(pattern.strip_suffix("/*").map_or(pattern, |prefix| &pattern[..=prefix.len()]))
 }

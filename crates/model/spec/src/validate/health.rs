@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use super::Check;
 use crate::{Health, HttpCheck, HttpMethod, Millis, Name, Probe, Unit};
 
-/// The largest number of headers of an HTTP check.
+/// The maximum number of headers of an HTTP check.
 const MAX_HEADERS: usize = 32;
 /// The longest name or value of a header.
 const MAX_HEADER: usize = 4_096;

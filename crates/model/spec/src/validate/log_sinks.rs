@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use super::Check;
 use crate::{Host, HttpEndpoint, LogSink, Name, ServiceName, ServicePattern, ServiceRef, SinkTarget};
 
-/// The longest URL, the longest value of a label, and the most labels. Loki accepts no more by default.
+/// The longest URL, the longest value of a label, and the maximum number of labels. Loki accepts no more by default.
 const MAX_URL: usize = 2_000;
 const MAX_LABEL: usize = 1_000;
 const MAX_LABELS: usize = 10;

@@ -15,12 +15,12 @@ impl<'a> Check<'a> {
         }
     }
 
-    /// Returns the service that `written` stands for, seen from the declaration that is being checked.
+    /// Returns the service that `written` resolves to, seen from the declaration that is being checked.
     pub(super) fn find(&self, written: &ServiceRef) -> Option<&'a ServiceName> {
         self.services.find(written, self.namespace).ok()
     }
 
-    /// Returns the service that `written` stands for. Reports it at `path` if there is none, or if it is not clear which.
+    /// Returns the service that `written` resolves to. Reports it at `path` if there is none, or if it is not clear which.
     pub(super) fn find_or_report(&mut self, path: &str, written: &ServiceRef) -> Option<&'a ServiceName> {
         match self.services.find(written, self.namespace) {
             Ok(found) => Some(found),
@@ -32,7 +32,7 @@ impl<'a> Check<'a> {
         }
     }
 
-    /// Returns the message and the advice for a name that stands for no service or job, or for several.
+    /// Returns the message and the advice for a name that resolves to no service or job, or for several.
     pub(super) fn not_found(&self, kind: &str, written: &ServiceRef, error: &NotFound) -> (String, Option<String>) {
         let written = written.as_str();
         match error {

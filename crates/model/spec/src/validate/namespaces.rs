@@ -14,7 +14,7 @@ impl Check<'_> {
         }
     }
 
-    /// Checks that the service's namespace is declared, and that its quota has room for at least one replica.
+    /// Checks that the service's namespace is declared, and that its quota has capacity for at least one replica.
     pub(super) fn service_namespace(&mut self, path: &str, namespace: &Name, service: &Service) {
         let at = format!("{path}.namespace");
         let Some(quota) = self.spec.namespaces.get(namespace) else {
@@ -59,7 +59,7 @@ fn insufficient_quota(quota: &Quota, service: &Service) -> Vec<(String, String)>
     found
 }
 
-/// Returns a replica's needs of resources besides CPU and memory. Its volumes count as `disk`.
+/// Returns a replica's needs of extended resources. Its volumes count as `disk`.
 fn needs_of(service: &Service) -> BTreeMap<&str, u128> {
     let unit = &service.unit;
     let mut needs: BTreeMap<&str, u128> =

@@ -47,7 +47,7 @@ impl Check<'_> {
     }
 }
 
-/// True if a text has the form of a SHA-256 hash: 64 hexadecimal digits, or `sha256-` and 44 characters in base 64.
+/// True if a string has the form of a SHA-256 hash: 64 hexadecimal digits, or `sha256-` and 44 characters in base 64.
 fn is_sha256(text: &str) -> bool {
     match text.strip_prefix("sha256-") {
         Some(digits) => digits.len() == 44 && digits.bytes().all(|b| b.is_ascii_alphanumeric() || b"+/=".contains(&b)),

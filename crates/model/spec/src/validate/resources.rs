@@ -9,7 +9,7 @@ const COMMON: [&str; 2] = ["cpu", "memory"];
 /// A resource that every node has, but that is not declared as an amount.
 const PORTS: &str = "ports";
 
-/// The smallest amount of memory that makes sense. Below it, the unit was probably left out.
+/// The smallest amount of memory that makes sense. Below it, the unit was probably omitted.
 const MIN_MEMORY: Bytes = Bytes::new(1 << 20);
 
 impl Check<'_> {
@@ -27,7 +27,7 @@ impl Check<'_> {
         self.report(at, format!("memory is {}: {reason}", in_bytes(memory))).help = Some(help);
     }
 
-    /// Checks the names and amounts of resources besides CPU and memory, both of nodes and of services.
+    /// Checks the names and amounts of extended resources, both of nodes and of services.
     pub(super) fn amounts(&mut self, path: &str, amounts: &BTreeMap<String, Amount>) {
         for (resource, amount) in amounts {
             if COMMON.contains(&resource.as_str()) {

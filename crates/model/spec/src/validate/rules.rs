@@ -11,7 +11,7 @@ impl Check<'_> {
                 self.clock_condition(path, condition);
                 continue;
             }
-            // A condition that nodes without the label fulfil is not a typo: the last node with the label may have been removed.
+            // A condition that nodes without the label satisfy is not a typo: the last node with the label may have been removed.
             if !condition.admits(None) {
                 self.label(path, "require", label);
             }

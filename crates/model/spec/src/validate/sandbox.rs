@@ -9,9 +9,9 @@ use crate::{
     SystemUser, Unit, VmSettings, Vmm,
 };
 
-/// The most mounts, directories in memory and devices of a container, of each kind.
+/// The maximum number of mounts, tmpfs mounts and devices of a container, of each kind.
 const MAX_MOUNTS: usize = 64;
-/// The most volumes and mounted packages of a virtual machine. Each is a disk, and each disk takes one of a few interrupts.
+/// The maximum number of volumes and mounted packages of a virtual machine. Each is a disk, and each disk takes one of a few interrupts.
 const MAX_DISKS: usize = 12;
 /// The minimum memory for a container to start, and for a VM to boot.
 const CONTAINER_MEMORY: Bytes = Bytes::new(16 << 20);

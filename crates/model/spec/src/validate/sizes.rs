@@ -3,14 +3,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::Check;
 use crate::{Dependency, Machine, Rules, Service, ServiceName, SinkTarget, Spec, Unit};
 
-/// The largest number of entries in most lists of a declaration. It is far more than people write.
+/// The maximum number of entries in most lists of a declaration. It is far more than users write.
 const MAX_ENTRIES: usize = 1_000;
 
-/// The largest number of entries in lists of services and of label values, which may name a large part of the fleet.
+/// The maximum number of entries in lists of services and of label values, which may name a large part of the fleet.
 const MAX_NAMES: usize = 10_000;
 
-/// The largest number of ports of other services that all units together may receive. Each unit has its own copy of
-/// them, so a few services with many ports would use up all memory if thousands of services used them.
+/// The maximum number of ports of other services that all units together may receive. Each unit has its own copy of them, so a few services
+/// with many ports would use up all memory if thousands of services used them.
 const MAX_RECEIVED_PORTS: usize = 1_000_000;
 
 impl Check<'_> {

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use super::Check;
 use crate::{AlertReceiver, EmailReceiver, Millis, Name, Objective, Service, Telemetry, is_reserved_secret};
 
-/// The most receivers of alerts, and the most recipients of one e-mail.
+/// The maximum number of receivers of alerts, and the maximum number of recipients of one e-mail.
 const MAX_RECEIVERS: usize = 16;
 /// The longest path, name of a metric, or address.
 const MAX_TEXT: usize = 256;

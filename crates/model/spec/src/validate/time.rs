@@ -1,4 +1,4 @@
-//! Sources of time, and conditions on clocks. Their texts become parts of configuration files and command lines.
+//! Sources of time, and conditions on clocks. Their strings become parts of configuration files and command lines.
 
 use super::Check;
 use crate::{Condition, Gps, Host, Millis, Nanos, Ptp, Pulse, TimeSync, clock_grade};

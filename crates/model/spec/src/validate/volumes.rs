@@ -4,7 +4,7 @@ use super::Check;
 use super::totals::volumes;
 use crate::{Amount, Bytes, Name, NamedVolume, Service, Unit, Volume, VolumeSource};
 
-/// The smallest size of a volume. Below it, the unit was probably left out.
+/// The smallest size of a volume. Below it, the unit was probably omitted.
 const MIN_SIZE: Bytes = Bytes::new(4096);
 
 impl Check<'_> {

@@ -73,7 +73,7 @@ pub enum ReloadSignal {
 }
 
 impl ReloadSignal {
-    /// All signals, each with the word that declares it.
+    /// All signals, by name.
     pub const ALL: [(&'static str, Self); 4] =
         [("HUP", Self::Hup), ("USR1", Self::Usr1), ("USR2", Self::Usr2), ("WINCH", Self::Winch)];
 }
@@ -82,7 +82,7 @@ impl ReloadSignal {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct FileMode(u32);
 
-/// The error for a text that is not a [`FileMode`].
+/// An error parsing a [`FileMode`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid file mode {0:?}: must be octal like \"0644\", and at most 0777")]
 pub struct InvalidMode(String);

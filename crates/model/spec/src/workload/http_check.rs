@@ -6,7 +6,7 @@ use std::str::FromStr;
 use schemars::JsonSchema;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-/// The request of an HTTP check besides its path, and the answer that the check expects.
+/// The request of an HTTP check besides its path, and the response that the check expects.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct HttpCheck {
@@ -25,7 +25,7 @@ pub struct HttpCheck {
     /// The statuses that mean healthy. By default, these are 200 to 399.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub status: Vec<StatusRange>,
-    /// A text that the first 64 KiB of the answer's body must contain.
+    /// A string that the first 64 KiB of the response's body must contain.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub contains: Option<String>,
 }
@@ -37,7 +37,7 @@ pub enum HttpMethod {
     /// GET.
     #[default]
     Get,
-    /// HEAD. The answer has no body.
+    /// HEAD. The response has no body.
     Head,
     /// OPTIONS.
     Options,
@@ -62,13 +62,13 @@ pub struct StatusRange {
     last: u16,
 }
 
-/// The error for a text that is not a [`StatusRange`].
+/// An error parsing a [`StatusRange`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid HTTP status {0:?}: expected one like 200 or \"200-299\"")]
 pub struct InvalidStatus(String);
 
 impl HttpCheck {
-    /// The largest number of redirects that a check follows.
+    /// The maximum number of redirects that a check follows.
     pub const MAX_REDIRECTS: usize = 5;
 
     /// True if nothing but the path was declared.
@@ -76,7 +76,7 @@ impl HttpCheck {
         *self == Self::default()
     }
 
-    /// True if an answer with this status means healthy.
+    /// True if a response with this status means healthy.
     pub fn accepts(&self, status: u16) -> bool {
         if self.status.is_empty() {
             (200..400).contains(&status)
@@ -93,7 +93,7 @@ impl HttpCheck {
 }
 
 impl HttpMethod {
-    /// All methods, each with the word that declares it.
+    /// All methods, by name.
     pub const ALL: [(&'static str, Self); 4] =
         [("GET", Self::Get), ("HEAD", Self::Head), ("OPTIONS", Self::Options), ("POST", Self::Post)];
 

@@ -27,7 +27,7 @@ pub struct Job {
     /// The delay before the first retry. It doubles with each further retry, up to five minutes.
     #[serde(default = "Job::default_backoff")]
     pub backoff: Millis,
-    /// The longest time that a run may take, including all retries. It starts once the job's dependencies are done.
+    /// The maximum time that a run may take, including all retries. It starts once the job's dependencies are done.
     #[serde(default = "Job::default_deadline")]
     pub deadline: Millis,
     /// The services and jobs that must be done before a run starts.
@@ -58,7 +58,7 @@ impl Job {
         Millis::new(3_600_000)
     }
 
-    /// Creates a job that runs `unit`, with defaults for everything else.
+    /// Creates a job that runs `unit`, with defaults foreverything else.
     pub fn new(unit: Unit) -> Self {
         Self {
             namespace: None,

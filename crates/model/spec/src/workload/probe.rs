@@ -66,7 +66,7 @@ pub enum Probe {
         path: String,
         /// The name of one of the service's ports.
         port: Name,
-        /// The other settings of the request, and the expected answer.
+        /// The other settings of the request, and the expected response.
         #[serde(default, skip_serializing_if = "is_default_http")]
         http: Box<HttpCheck>,
     },

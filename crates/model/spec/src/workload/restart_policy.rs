@@ -7,7 +7,7 @@ use crate::Millis;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct RestartPolicy {
-    /// The backoff before a restart. It doubles with each further failure in a row.
+    /// The backoff before a restart. It doubles with each consecutive failure.
     #[serde(skip_serializing_if = "is_default_backoff")]
     pub backoff: Millis,
     /// The longest backoff.
@@ -38,8 +38,8 @@ impl RestartPolicy {
         Millis::new(30_000)
     }
 
-    /// Returns the backoff before the next start after `failures` failures in a row. `worked` is true if the replica
-    /// worked before the first of them.
+    /// Returns the backoff before the next start after `failures` consecutive failures. `worked` is true if the replica worked before the
+    /// first of them.
     pub fn backoff_after(&self, failures: u32, worked: bool) -> Millis {
         let is_free = worked && self.backoff == Self::default_backoff();
         if is_free && failures <= 1 {
@@ -50,7 +50,7 @@ impl RestartPolicy {
         (self.backoff * factor).min(self.max_backoff.max(self.backoff))
     }
 
-    /// True if a replica stays down after this number of failures in a row.
+    /// True if a replica stays down after this number of consecutive failures.
     pub fn is_exhausted(&self, failures: u32) -> bool {
         self.attempts.is_some_and(|attempts| failures > attempts)
     }

@@ -44,12 +44,12 @@ pub struct CalendarFields {
     pub weekdays: Vec<u16>,
 }
 
-/// The greatest number of days of each month.
+/// The maximum number of days of each month.
 const DAYS: [u16; 12] = [31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
 
 impl Schedule {
-    /// The greatest length of a pattern, in bytes. It is limited because the leader parses patterns again and again. A
-    /// pattern that lists every value has fewer than 400 bytes.
+    /// The maximum length of a pattern, in bytes. It is limited because the leader parses patterns again and again. A pattern that lists
+    /// every value has fewer than 400 bytes.
     const MAX_LEN: usize = 1_000;
 
     /// Returns the default time zone.

@@ -46,7 +46,7 @@ pub enum StopTarget {
 }
 
 impl StopSignal {
-    /// All signals, each with the word that declares it.
+    /// All signals, by name.
     pub const ALL: [(&'static str, Self); 7] = [
         ("TERM", Self::Term),
         ("INT", Self::Int),
@@ -72,6 +72,6 @@ impl StopSignal {
 }
 
 impl StopTarget {
-    /// All targets, each with the word that declares it.
+    /// All targets, by name.
     pub const ALL: [(&'static str, Self); 2] = [("all", Self::All), ("main", Self::Main)];
 }

@@ -9,13 +9,13 @@ use crate::{Millis, Unit};
 pub struct Update {
     /// The strategy of the rollout.
     pub kind: Strategy,
-    /// The largest number of replicas that the rollout may take down at once. Ignored for blue/green, which takes none down.
+    /// The maximum number of replicas that the rollout may take down at once. Ignored for blue/green, which takes none down.
     pub max_unavailable: u32,
     /// The largest number of extra replicas, beyond the declared number, during the rollout. Ignored for blue/green,
     /// which doubles the number.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub max_surge: u32,
-    /// True if a stateless service without fixed ports gets one extra replica and takes none down, as long as a node has room for it.
+    /// True if a stateless service without fixed ports gets one extra replica and takes none down, as long as a node has capacity for it.
     /// Otherwise `max_unavailable` and `max_surge` apply.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub prefer_surge: bool,
@@ -80,7 +80,7 @@ impl Update {
     /// Returns the default progress deadline: one minute, or more if a replica of `unit` may need longer to replace another and become
     /// ready.
     pub fn deadline_for(&self, unit: &Unit) -> Millis {
-        /// The time for everything else, such as downloads and the default `first_healthy_for`.
+        /// The time foreverything else, such as downloads and the default `first_healthy_for`.
         const SPARE: Millis = Millis::new(15_000);
         (unit.drain + unit.stop_grace + unit.startup_grace() + self.healthy_for + SPARE).max(Self::default().deadline)
     }
@@ -108,7 +108,7 @@ impl Update {
         }
     }
 
-    /// Returns the largest number of replicas that the rollout may take down at once.
+    /// Returns the maximum number of replicas that the rollout may take down at once.
     pub const fn unavailable(&self) -> u32 {
         match self.kind {
             Strategy::BlueGreen { .. } => 0,

@@ -33,7 +33,7 @@ pub struct ReplicaContext<'a> {
     pub credentials: Option<&'a str>,
 }
 
-/// The error for a text whose references cannot be expanded.
+/// The error for a string whose references cannot be expanded.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidReference {
     /// A `$` without a name after it.
@@ -48,7 +48,7 @@ pub enum InvalidReference {
     /// The expanded text is longer than Linux can pass to a program.
     #[error("the expanded value exceeds the exec limit of {} KiB", MAX_TEXT_LEN >> 10)]
     TooLong,
-    /// All expanded texts together are longer than Linux can pass to a program.
+    /// All expanded strings together are longer than Linux can pass to a program.
     #[error("the expanded values exceed the total exec limit of {} MiB", MAX_TOTAL_LEN >> 20)]
     TooMany,
 }
@@ -79,8 +79,8 @@ pub fn file_variable(path: &str) -> String {
     format!("FILE_{}", path.trim_start_matches('/').chars().map(word).collect::<String>())
 }
 
-/// Returns the name of a secret file in the directory that holds all of a unit's secret files. The names of a unit's files
-/// never collide, because validation refuses files with the same [`file_variable`].
+/// Returns the name of a secret file in the directory that holds all of a unit's secret files. The names of a unit's files never collide,
+/// because validation rejects files with the same [`file_variable`].
 pub fn credential_name(path: &str) -> String {
     path.trim_start_matches('/').replace('/', "_")
 }
@@ -144,7 +144,7 @@ pub fn replica_variables(
     Ok(given)
 }
 
-/// A part of a text with references.
+/// A part of a string with references.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Piece<'a> {
     /// Literal text.

@@ -136,7 +136,7 @@ fn affinity_cycles_of_any_length_are_reported_once() {
         let with: Vec<Value> = with.iter().map(|name| json!({"service": name})).collect();
         service(json!({"rules": {"affinity": with}}))
     };
-    // There is one circle through all services, and each service has two shortcuts along it.
+    // There is one cycle through all services, and each service has two shortcuts along it.
     const COUNT: usize = 20_000;
     let services = (0..COUNT).map(|at| {
         let with = [1, 2, 3].map(|step| format!("s{}", (at + step) % COUNT));

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use icefield_lang::{Evaluation, Limits, LoadError, Loader, evaluate};
 
-/// Files whose texts are part of the test, by path.
+/// Files whose strings are part of the test, by path.
 pub(crate) struct Texts(pub(crate) BTreeMap<String, String>);
 
 impl Loader for Texts {
@@ -30,13 +30,13 @@ impl Texts {
     }
 }
 
-/// Evaluates a text in the format of [`Texts::split`].
+/// Evaluates a string in the format of [`Texts::split`].
 pub(crate) fn run(text: &str, vars: &[(&str, &str)]) -> Evaluation {
     let vars = vars.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
     evaluate("icefield.star", &Texts::split(text), &vars, &Limits::default())
 }
 
-/// Returns all diagnostics as they are shown to people.
+/// Returns all diagnostics as they are shown to users.
 pub(crate) fn rendered(evaluation: &Evaluation) -> String {
     let texts: Vec<String> = evaluation.diagnostics.iter().map(|diagnostic| diagnostic.render(false)).collect();
     texts.join("\n\n")
