@@ -78,7 +78,7 @@ impl State {
                 return self.remove_node(at, node, action == NodeAction::ForceRemove);
             }
             _ if record.removed => return Err(NodeRejection::Removed { node: node.clone() }.into()),
-            NodeAction::Rollback => return self.return_system(at, node),
+            NodeAction::Rollback => return self.roll_back_node(at, node),
             NodeAction::Cordon => {
                 record.cordoned = true;
                 NodeEvent::Cordoned

@@ -186,7 +186,7 @@ impl State {
         Ok(Effect::Basis)
     }
 
-    /// Drops the size of a replica that is unplaced any more.
+    /// Drops the size of a replica that is no longer placed.
     pub(in crate::state) fn forget_size(&mut self, replica: &ReplicaId) {
         self.change_sizes(&replica.service, |sizes| _ = sizes.granted.remove(&replica.index));
     }
