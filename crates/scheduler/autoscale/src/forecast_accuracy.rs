@@ -1,22 +1,22 @@
 use std::collections::VecDeque;
 
-/// The number of forecasts in a row that end the trust, or restore it.
+/// The number of consecutive bad forecasts that disable forecasting, or good ones that re-enable it.
 const STREAK_LENGTH: u32 = 5;
-/// The most forecasts that wait for their time.
+/// The maximum number of forecasts pending evaluation.
 const MAX_PENDING: usize = 64;
 
-/// The record of the forecasts that have asked for more replicas. It goes on while they are not used, so that they can earn trust again.
+/// Tracks the accuracy of scale-up forecasts. Tracking continues while forecasts are disabled, so that they can be re-enabled.
 #[derive(Debug, Clone, Default)]
 pub struct ForecastAccuracy {
-    /// The forecasts whose time has not come: that time, the expected need, and the highest need since.
+    /// The pending forecasts: due time, predicted need, and highest need observed since.
     open: VecDeque<(u32, f32, f32)>,
-    /// The number of forecasts in a row that speak against [`Self::is_lost`].
+    /// The number of consecutive forecasts that contradict [`Self::is_lost`].
     run: u32,
-    /// True after a run of bad forecasts.
+    /// True while forecasts are disabled after a streak of bad ones.
     pub is_lost: bool,
-    /// The number of forecasts whose time has come.
+    /// The number of forecasts evaluated.
     pub judged: u32,
-    /// The number of those that were too high by a quarter and a replica.
+    /// The number of forecasts that overshot by 25% and one replica.
     pub too_high: u32,
 }
 

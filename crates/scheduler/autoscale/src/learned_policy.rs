@@ -2,22 +2,23 @@ use icefield_spec::Autoscale;
 
 use crate::{Profile, Replayer, Trace, seconds};
 
-/// The results of learning from a service's past. The default is the plain rule without forecasts.
+/// The scaling policy learned from a service's history. The default is the reactive rule without forecasts.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct LearnedPolicy {
-    /// The seconds within which 99 % of its replicas have started.
+    /// The p99 startup time of its replicas, in seconds.
     pub start: u32,
-    /// True for the brisk rule: it adds replicas while the load rises, and so can let them go sooner.
+    /// True for the trend-following rule, which scales up while load is still rising and can therefore scale down sooner.
     pub follows_trend: bool,
-    /// The usual course of its day.
+    /// Its daily load profile.
     pub profile: Option<Profile>,
 }
 
 impl LearnedPolicy {
-    /// The number of a service's days that are learned from.
+    /// The number of days of history to learn from.
     pub const DAYS: u32 = crate::profile::DAYS;
 
-    /// Learns from `past`. The brisk rule is chosen if on the last day it would have cost less than the plain one, and lost no more.
+    /// Learns a policy from `past`. Picks the trend-following rule if, over the last day, it would have cost less than the reactive rule
+    /// without dropping more load.
     pub fn learn(past: &Trace, auto: &Autoscale, start: u32) -> Self {
         let reactive = Self { start, ..Self::default() };
         if !auto.learn {
@@ -31,17 +32,17 @@ impl LearnedPolicy {
         Self { start, follows_trend, profile: Profile::fit(past, auto) }
     }
 
-    /// Returns the seconds after which a service's lessons are learned again.
+    /// Returns the interval at which a service's policy is relearned, in seconds.
     pub fn lifetime(auto: &Autoscale) -> u32 {
         seconds(auto.day).div_ceil(8)
     }
 
-    /// Returns the seconds for which replicas stay after they were last needed.
+    /// Returns the scale-down stabilization window, in seconds.
     pub fn scale_down_delay(&self, auto: &Autoscale) -> u32 {
         if self.follows_trend { (seconds(auto.scale_down_delay) * 3).div_ceil(5) } else { seconds(auto.scale_down_delay) }
     }
 
-    /// Returns the seconds from a rise of the load until a new replica helps: the step that measures it, and the start.
+    /// Returns the lead time from a load increase until a new replica serves: one sampling step plus startup, in seconds.
     pub fn lead(&self, step: u32) -> u32 {
         self.start.saturating_add(step)
     }

@@ -1,7 +1,7 @@
-//! The decisions that the cluster makes by measurements: the number of replicas, their [`size`], the moves against [`overload`], and
-//! the [`Risks`] of nodes. This crate is pure: times are arguments, in seconds since 1970.
+//! Metric-driven decisions: replica counts, replica [`size`]s, rebalancing against [`overload`], and node failure [`Risks`]. This crate is
+//! pure: times are passed in as Unix seconds.
 //!
-//! The number of replicas is found like this:
+//! Horizontal autoscaling works like this:
 //!
 //! ```text
 //!  Reading ──Meter──▶ need ──Scaler──▶ number of replicas
@@ -13,13 +13,14 @@
 //! All load is counted as *need*: the number of replicas with which each would be exactly at its target. So the rules know nothing of
 //! CPUs or requests.
 //!
-//! Nothing that is learned can break the guard rails of [`Scaler`]: its bounds, the limit for its growth, and that a forecast only adds.
+//! No learned policy can override the guardrails of [`Scaler`]: the min and max bounds, the scale-up rate limit, and that forecasts only
+//! ever add replicas.
 //!
 //! # Words
 //!
-//! - **need**: the load of a service, as the number of replicas with which each would be at its target.
-//! - **size**: the CPU and memory of a replica. With `auto()`, a service *wants* one, and each replica is *granted* it when there is
-//!   room.
+//! - **need**: the load of a service, expressed as the replica count at which each replica would be at its target.
+//! - **size**: the CPU and memory of a replica. With `auto()`, a service has a desired size, which each replica is granted once capacity is
+//!   available.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type))]
 

@@ -1,4 +1,4 @@
-//! Turns measurements into need.
+//! Converts metrics to a required replica count.
 
 use icefield_spec::{Level, LoadTarget, Service};
 
@@ -12,19 +12,19 @@ pub struct Reading {
     pub seconds: u32,
     /// The healthy replicas.
     pub healthy: Option<f32>,
-    /// The cores.
+    /// The CPU usage, in cores.
     pub cpu: Option<f32>,
     /// The number of requests.
     pub requests: Option<f32>,
-    /// The number of those that were too slow for the objective in the target.
+    /// The number of requests that missed the target's latency SLO.
     pub slow: Option<f32>,
-    /// The 99th percentile of their times, in seconds.
+    /// The p99 latency, in seconds.
     pub latency: Option<f32>,
-    /// The sums of the own metrics in the target, in their order.
+    /// The sums of the target's custom metrics, in order.
     pub metrics: Vec<Option<f32>>,
 }
 
-/// A part of a [`LoadTarget`].
+/// One metric of a [`LoadTarget`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Signal {
     /// [`LoadTarget::cpu`].
@@ -40,7 +40,7 @@ pub enum Signal {
 }
 
 impl Signal {
-    /// Returns its name for people.
+    /// Returns the display name.
     pub fn name(self, target: &LoadTarget) -> String {
         match self {
             Self::Cpu => "cpu".into(),
@@ -57,9 +57,9 @@ impl Signal {
 pub struct Need {
     /// Their number: finite, and not negative.
     pub replicas: f32,
-    /// The part of the target that needs most.
+    /// The signal that requires the most replicas.
     pub signal: Signal,
-    /// True if all parts were measured.
+    /// True if all signals were measured.
     pub is_complete: bool,
 }
 
@@ -108,14 +108,14 @@ impl Meter {
                 None => is_complete = false,
             }
         }
-        // More would change no decision, and one lie would outweigh weeks in a replay.
+        // Clamp: a higher value would change no decision, and one bogus sample would outweigh weeks in a replay.
         let limit = (10.0 * service.max_replicas() as f32).max(1_000.0);
         most.map(|(signal, replicas)| Need { replicas: replicas.min(limit), signal, is_complete })
     }
 }
 
-/// Returns the need of replicas whose answers take `ratio` times as long as they may. Latency does not fall in proportion to the number
-/// of replicas, so this says only in which direction to go, by a bounded step.
+/// Returns the need of replicas whose latency is `ratio` times the target. Latency does not fall in proportion to the replica count, so
+/// this gives only a direction and a bounded step.
 fn latency_need(healthy: f32, ratio: f32) -> f32 {
     match ratio {
         ..0.5 => (healthy * 0.8).min(healthy - 1.0).max(0.0),

@@ -1,8 +1,8 @@
-//! The chance that a node runs short of CPU, and the moves that lower it.
+//! Estimates the probability of CPU overload on a node, and finds moves that reduce it.
 //!
-//! Sizes come from the last day, and replicas grow only into free room. So a node can be within its reservations and still be overloaded.
-//! Here its use is a random variable, with the mean, the variance and the skew that its replicas have lately had. Replicas of one service
-//! rise and fall together; different services count as independent.
+//! Sizes are based on the last day, and replicas grow only into free capacity, so a node can be overloaded while within its reservations.
+//! Its usage is modelled as a random variable with the recent mean, variance and skew of its replicas. Replicas of one service are
+//! correlated; different services are independent.
 
 use icefield_spec::Cpu;
 
@@ -12,21 +12,21 @@ const MEAN_RATES: [f64; 3] = [48.0, 12.0, 3.0];
 const ERROR_RATE: f64 = 2.0;
 /// The exponent in the weights of the averages. With it, one whose errors have 7 % more variance gets half the weight.
 const WEIGHT_EXPONENT: i32 = 10;
-/// The share of the time in which any replica, however quiet it was, is expected to keep one more core busy.
+/// The probability that any replica, however idle so far, spikes by one core.
 const SPIKE_PROBABILITY: f64 = 0.001;
-/// The cores of a node below which such a peak is smaller in proportion. Otherwise idle replicas would be moved off small nodes.
+/// The node size, in cores, below which such spikes are scaled down. Otherwise idle replicas would be moved off small nodes.
 const SMALL_NODE: f64 = 3.0;
 /// The deviation that even the steadiest replica is expected to have, as a share of its mean.
 const MIN_DEVIATION: f64 = 0.1;
-/// The most cores of a replica that are believed.
+/// The highest plausible CPU usage of a replica, in cores.
 const MAX_CORES: f32 = 1_000.0;
 /// The slope of the logistic distribution that stands in for the normal one. Its longer tail allows for errors of the estimates.
 const SLOPE: f64 = 1.9;
-/// The least gain of a move, as a share of one node's time: a minute and a half of overload in a day.
+/// The minimum gain of a move, as a fraction of one node's time: 90 seconds of overload per day.
 const MIN_GAIN: f64 = 0.001;
-/// The most replicas for which other nodes are looked at.
+/// The maximum number of replicas considered for a move.
 const CANDIDATES: usize = 64;
-/// The number of replicas for each of which one may move in a day.
+/// One move per day is allowed for this many replicas.
 const REPLICAS_PER_MOVE: usize = 5;
 /// The percentage of a node's CPU that its replicas do not grow into.
 const HEADROOM: u64 = 10;
@@ -44,7 +44,7 @@ pub struct Load {
 }
 
 impl Load {
-    /// Estimates it from the cores in the even intervals of the last day, oldest first. NaN and negative values are not measured.
+    /// Estimates the load from evenly spaced CPU samples of the last day, oldest first. NaN and negative values count as missing.
     ///
     /// A use that drifts needs a short average, and one with peaks a long one. So several are combined by how well they have predicted.
     pub fn after(day: &[f32]) -> Self {
@@ -106,10 +106,10 @@ impl Load {
         }
     }
 
-    /// Returns the cost of this load on so many `cores`. While it is small, it is the share of the time with overload. Unlike that share
-    /// it keeps growing, so that an overloaded node is no free place for more.
+    /// Returns the cost of this load on a node with `cores`. For small values it is the overload probability. Unlike a probability it is
+    /// unbounded, so adding load to an overloaded node is never free.
     fn cost(self, cores: f64) -> f64 {
-        // Surprises are independent even within a service.
+        // Spikes are independent even within a service.
         let spikes = |power: i32| self.replicas * SPIKE_PROBABILITY * (cores / SMALL_NODE).clamp(0.0, 1.0).powi(power);
         let deviation = (self.variance + spikes(2)).sqrt().max(1e-6);
         let skew = ((self.third_moment + spikes(3)) / deviation.powi(3)).clamp(0.01, 2.0);
@@ -124,7 +124,7 @@ impl Load {
 /// The replicas of one node.
 #[derive(Debug, Clone)]
 pub struct LoadedNode {
-    /// The CPU that it has.
+    /// The node's CPU capacity.
     pub cpu: Cpu,
     /// The service of each replica, as an index of the loads.
     pub services: Vec<usize>,
@@ -157,11 +157,11 @@ impl LoadedNode {
 /// A move that makes overload less likely. Nodes are indexes.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub struct RebalanceMove {
-    /// The node that the replica leaves.
+    /// The source node.
     pub from: usize,
     /// Its position among the replicas there.
     pub replica: usize,
-    /// The node that takes it.
+    /// The destination node.
     pub to: usize,
     /// The load of `from` before the move.
     pub load: Load,
@@ -213,7 +213,7 @@ pub fn rebalance_moves(
     rebalance_moves
 }
 
-/// Returns the most moves in a day for this many replicas that may move: one in five, but one even for fewer than five.
+/// Returns the daily move budget: one per five movable replicas, but one even for fewer than five.
 pub fn max_daily_moves(replicas: usize) -> usize {
     (replicas / REPLICAS_PER_MOVE).max(replicas.min(1))
 }

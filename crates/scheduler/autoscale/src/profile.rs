@@ -1,12 +1,12 @@
-//! The usual course of a day.
+//! The daily seasonality of load.
 
 use icefield_spec::Autoscale;
 
 use crate::{Trace, seconds};
 
-/// The most parts of a day: five minutes each.
+/// The maximum number of buckets per day, five minutes each.
 const MAX_BUCKETS: u32 = 288;
-/// The most days that count.
+/// The maximum number of days of history used.
 pub(crate) const DAYS: u32 = 7;
 /// The share of the variance that the time of day must explain. Hyndman's `nsdiffs` uses the same limit.
 const MIN_SEASONAL_STRENGTH: f64 = 0.64;
@@ -15,16 +15,16 @@ const MIN_SEASONAL_STRENGTH: f64 = 0.64;
 #[derive(Debug, Clone, PartialEq)]
 pub struct Profile {
     day: u32,
-    /// The time at which the first part has begun on one day.
+    /// The start time of the first bucket on some day.
     origin: u32,
-    /// The need in each part of the day.
+    /// The need in each bucket.
     parts: Vec<f32>,
     /// The 10th and the 90th percentile of the differences between the past days and the profile.
     pub band: [f32; 2],
 }
 
 impl Profile {
-    /// Finds the profile of the last days of `trace`; `None` if it has fewer than two, large gaps, or days that are not alike.
+    /// Fits a profile to the last days of `trace`; `None` if it has fewer than two days, large gaps, or weak seasonality.
     pub fn fit(trace: &Trace, auto: &Autoscale) -> Option<Self> {
         let day = seconds(auto.day);
         let count = (day / trace.step).min(MAX_BUCKETS) as usize;
@@ -37,7 +37,7 @@ impl Profile {
         for (at, need) in trace.needs.iter().enumerate().filter(|(_, need)| !need.is_nan()) {
             let Some(since) = trace.time(at).checked_sub(origin) else { continue };
             if let Some((sum, values)) = sums.get_mut((u64::from(since) * count as u64 / u64::from(day)) as usize) {
-                // A lie must not outweigh all other days.
+                // Clamp, so that one bogus sample cannot outweigh all other days.
                 *sum += need.min(2.0 * auto.max as f32);
                 *values += 1;
             }

@@ -1,4 +1,4 @@
-//! Runs a trace through a rule. No rule sees anything of the future.
+//! Backtests a scaling rule against a recorded trace, without lookahead.
 
 use std::collections::VecDeque;
 
@@ -8,21 +8,21 @@ use icefield_spec::Autoscale;
 use crate::vertical::DecayingHistogram;
 use crate::{LearnedPolicy, Observation, Profile, Scaler, Trace, seconds};
 
-/// A trace, and the service that all rules have to scale for it.
+/// A trace and the service settings to replay scaling rules against.
 #[derive(Debug, Clone, Copy)]
 pub struct Replayer<'a> {
     /// The need over time.
     pub trace: &'a Trace,
     /// The bounds and the target.
     pub auto: &'a Autoscale,
-    /// The seconds from the order of a replica until it serves.
+    /// The startup time of a replica, in seconds.
     pub start: u32,
-    /// The number of [`ScalingRule::Fixed`].
+    /// The replica count for [`ScalingRule::Fixed`].
     pub fixed: u32,
 }
 
 impl Replayer<'_> {
-    /// Returns what a rule would have cost and lost.
+    /// Returns the cost of a rule, and the demand that it would have dropped.
     pub fn run(&self, rule: ScalingRule) -> RuleOutcome {
         let auto = &Autoscale { learn: true, ..self.auto.clone() };
         let day = seconds(self.auto.day);
@@ -61,14 +61,14 @@ impl Replayer<'_> {
                     seen.need.into_iter().for_each(|need| used.add(self.busy(need), days));
                     let proposal =
                         (days >= 1.0 / 24.0 && is_due(seen.now, day / 24)).then(|| used.proposal()).flatten();
-                    // Its updater leaves a size alone that is within a tenth of the proposal.
+                    // The VPA updater ignores a recommendation within 10% of the current size.
                     proposal.filter(|size| (size - capacity).abs() > capacity / 10.0).unwrap_or(capacity)
                 })
             }
         }
     }
 
-    /// Returns the outcome of a scaler that learns nothing more.
+    /// Returns the outcome of a scaler with a fixed policy.
     pub(crate) fn with_policy(&self, policy: &LearnedPolicy) -> RuleOutcome {
         let mut scaler = Scaler::default();
         self.simulate(ScalingRule::Hpa, self.first(), |seen, _| scaler.decide(self.auto, policy, seen).0.into())
@@ -134,8 +134,8 @@ impl Replayer<'_> {
     }
 }
 
-/// Returns the cheapest rule that has lost at most the share `budget` of the demand, or else the one that has lost least. Only rules that
-/// a file can declare are proposed.
+/// Returns the cheapest rule that dropped at most the fraction `budget` of demand, or else the one that dropped least. Only configurable
+/// rules are proposed.
 pub fn propose(outcomes: &[RuleOutcome], budget: f64) -> ScalingRule {
     let own = outcomes.iter().filter(|outcome| !matches!(outcome.rule, ScalingRule::Vpa | ScalingRule::Predictive));
     // Of two that are as good, the later one can learn more.

@@ -1,22 +1,22 @@
-//! The risk that a node fails soon, from the signs that it and its neighbours show.
+//! Predicts node failures from warning signals on a node and in its failure domains.
 //!
-//! Each kind of sign has a score from 0 to 1, which rises when the sign is seen and fades with time. The scores of a node, its rack and
-//! its zone combine like independent probabilities. The numbers are chosen by hand, and not fitted to failures.
+//! Each signal has a score from 0 to 1, which rises when the signal is observed and decays over time. The scores of a node, its rack and
+//! its zone combine like independent probabilities. The constants are hand-tuned, not fitted to failure data.
 
 use std::collections::BTreeMap;
 
 use icefield_api::{FailureSignal, Risk, RiskLevel};
 use icefield_spec::Name;
 
-/// The scores from which a node has a raised and a high risk.
+/// The score thresholds for raised and high risk.
 const RAISED: f32 = 0.25;
 const HIGH: f32 = 0.5;
-/// The share of such a score down to which a node keeps its level.
+/// A node keeps its risk level until its score falls below this fraction of the threshold.
 const HYSTERESIS: f32 = 0.6;
-/// The seconds within which a sign of one node counts once.
+/// Repeats of a signal from one node within this many seconds count once.
 const DEDUP_WINDOW_SECS: u32 = 600;
 
-/// A node with the domains that it can fail with.
+/// A node and its failure domains.
 #[derive(Debug, Clone, Copy)]
 pub struct Member<'a> {
     /// Its name.
@@ -34,7 +34,7 @@ impl<'a> Member<'a> {
     }
 }
 
-/// The scores of all nodes, racks and zones that have shown signs lately.
+/// The scores of all nodes, racks and zones with recent failure signals.
 #[derive(Debug, Clone, Default)]
 pub struct Risks {
     nodes: BTreeMap<Name, BTreeMap<FailureSignal, Score>>,
@@ -47,8 +47,8 @@ struct Score {
     at: u32,
 }
 
-/// Returns the score of one sighting, the highest score, and the seconds in which a score halves. Only errors of the hardware and
-/// losses reach a high risk by themselves.
+/// Returns the score per observation, the maximum score, and the half-life in seconds. Only hardware errors and node losses reach high risk
+/// on their own.
 const fn weight(sign: FailureSignal) -> (f32, f32, f32) {
     match sign {
         FailureSignal::MemoryErrors => (0.2, 0.7, 21_600.0),
@@ -73,7 +73,7 @@ impl Score {
 }
 
 impl Risks {
-    /// Creates scores that give the nodes the `known` risks for a while, for a new leader.
+    /// Seeds the scores from the `known` risks, so that they persist for a while after a leader change.
     pub fn resume(known: &BTreeMap<Name, Risk>, now: u32) -> Self {
         let scores = |risk: &Risk| {
             let value = if risk.level == RiskLevel::High { HIGH } else { RAISED };
@@ -82,7 +82,7 @@ impl Risks {
         Self { nodes: known.iter().map(|(node, risk)| (node.clone(), scores(risk))).collect(), ..Self::default() }
     }
 
-    /// Notes the `signals` that members of the `fleet` show now, each with the position of its node.
+    /// Records the current `signals`, each with the index of its node in `fleet`.
     pub fn note(&mut self, fleet: &[Member<'_>], signals: &[(usize, FailureSignal)], now: u32) {
         let mut sizes: BTreeMap<(FailureSignal, &str), f32> = BTreeMap::new();
         if signals.iter().any(|(_, sign)| *sign == FailureSignal::Lost) {
@@ -116,10 +116,10 @@ impl Risks {
         self.domains.iter_mut().for_each(|(sign, scores)| scores.retain(|_, score| counts(*sign, score)));
     }
 
-    /// Returns the nodes with a risk; `known` are those so far.
+    /// Returns the nodes at risk. `known` is the previous result.
     ///
-    /// Whatever nodes report, at most a third of them has a risk, and at most a tenth a high one, each rounded up. A sign that all nodes
-    /// show leaves nowhere to go.
+    /// At most a third of the nodes are marked at risk, and at most a tenth at high risk, both rounded up. Otherwise a fleet-wide signal
+    /// would leave nowhere to move replicas.
     pub fn judge(&self, fleet: &[Member<'_>], known: &BTreeMap<Name, Risk>, now: u32) -> BTreeMap<Name, Risk> {
         let level_of = |member: &Member<'_>| known.get(member.name).map(|risk| risk.level);
         let mut scored: Vec<(f32, FailureSignal, &Member<'_>)> = Vec::new();
@@ -134,7 +134,7 @@ impl Risks {
             });
             scored.extend(combined.map(|(total, _, strongest)| (total, strongest, member)));
         }
-        // Nodes keep their places among those with a risk, unless another one is clearly worse.
+        // To avoid flapping, a node stays marked unless another is clearly worse.
         let rank = |(score, _, member): &(f32, FailureSignal, &Member<'_>)| {
             score * level_of(member).map_or(1.0, |level| 1.2 + 0.2 * f32::from(level as u8))
         };

@@ -1,7 +1,7 @@
-//! The decision of one step.
+//! The horizontal scaling decision for one step.
 //!
-//! The plain rule is that of Kubernetes' horizontal autoscaler: leave the number alone while the load is within a tenth of its target, grow
-//! at once but at most to twice the number or by four, and shrink to the highest number that was wanted during the hold.
+//! The reactive rule matches the Kubernetes HPA: do nothing while load is within 10% of the target; scale up immediately, at most doubling
+//! or adding four; scale down to the highest recommendation within the scale-down delay.
 
 use std::collections::VecDeque;
 
@@ -10,9 +10,9 @@ use icefield_spec::Autoscale;
 
 use crate::{LearnedPolicy, ForecastAccuracy};
 
-/// The share by which the load may be off its target.
+/// The relative deviation from the target that triggers no scaling.
 const TOLERANCE: f32 = 0.1;
-/// The number of steps in a row that may lack measurements. After more, the hold begins again.
+/// The number of consecutive steps that may lack metrics before the scale-down delay restarts.
 const MAX_MISSED_STEPS: u32 = 2;
 
 /// The facts about a service at the end of a step.
@@ -32,32 +32,32 @@ pub struct Observation {
     pub may_shrink: bool,
 }
 
-/// The reason for a number of replicas.
+/// The reason for a scaling decision.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Cause {
     /// The measured load.
     Load,
-    /// Its rise during the last steps.
+    /// The recent upward trend of the load.
     Trend,
-    /// The profile of the day.
+    /// The daily profile.
     Forecast,
 }
 
 /// Chooses the number of replicas of one service, step by step.
 #[derive(Debug, Clone, Default)]
 pub struct Scaler {
-    /// The numbers that were wanted during the hold, each with its time. Only those above all later ones are kept.
+    /// The timestamped recommendations within the scale-down delay, as a monotonic queue for the sliding maximum.
     recommendations: VecDeque<(u32, u32)>,
     /// The time of the last step that was measured.
     measured: Option<u32>,
     /// The needs of the last two steps, newest first.
     recent: [Option<f32>; 2],
-    /// The record of its forecasts.
+    /// The track record of its forecasts.
     pub accuracy: ForecastAccuracy,
 }
 
 impl Scaler {
-    /// Returns the use that is made of forecasts.
+    /// Returns the status of predictive scaling.
     pub fn forecasts(&self, auto: &Autoscale, policy: &LearnedPolicy, step: u32) -> ForecastUse {
         match &policy.profile {
             _ if !auto.learn => ForecastUse::Off,
@@ -77,7 +77,7 @@ impl Scaler {
         };
         let gap = self.measured.replace(now).and_then(|last| now.checked_sub(last));
         if gap.is_none_or(|gap| gap > step.saturating_mul(MAX_MISSED_STEPS + 1)) {
-            // This is a new leader, the end of a silence, or a clock that has jumped. What was needed meanwhile is unknown.
+            // After a leader change, a metrics outage or a clock jump, the need in between is unknown.
             self.recommendations = [(now, replicas)].into();
             self.recent = [None; 2];
             self.accuracy.forget_open();
@@ -92,7 +92,7 @@ impl Scaler {
             .max_by_key(|(wanted, _)| *wanted)
             .unwrap_or((measured, Cause::Load));
         let grown = auto.clamp(wanted.min(replicas.saturating_mul(2).max(replicas.saturating_add(4))));
-        // A trend is not held: it says nothing about the time after the next start.
+        // The trend is exempt from the scale-down delay: it predicts nothing beyond the next startup.
         let held = self.remember(
             now,
             measured.max(expected).max(kept).min(grown.max(replicas)),
@@ -101,7 +101,7 @@ impl Scaler {
         if grown > replicas { (grown, cause) } else { (auto.clamp(held.max(wanted).min(replicas)), Cause::Load) }
     }
 
-    /// Adds a wish. Returns the highest one of the last `scale_down_delay` seconds.
+    /// Records a recommendation, and returns the highest one of the last `scale_down_delay` seconds.
     fn remember(&mut self, now: u32, recommendation: u32, scale_down_delay: u32) -> u32 {
         while self.recommendations.back().is_some_and(|(_, last)| *last <= recommendation) {
             self.recommendations.pop_back();
@@ -127,7 +127,7 @@ impl Scaler {
         if is_used { (peak / (1.0 + TOLERANCE)).ceil() as u32 } else { 0 }
     }
 
-    /// Returns the replicas that a rise of the last two steps asks for, if it goes on until one has started; 0 under the plain rule.
+    /// Extrapolates the rise over the last two steps by one startup time, and returns the replicas needed; 0 under the reactive rule.
     fn trend(&mut self, policy: &LearnedPolicy, step: u32, need: f32) -> u32 {
         let before = std::mem::replace(&mut self.recent, [Some(need), None]);
         self.recent[1] = before[0];

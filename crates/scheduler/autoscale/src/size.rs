@@ -1,30 +1,31 @@
-//! The CPU and the memory that replicas need.
+//! Vertical autoscaling: right-sizes the CPU and memory of replicas.
 //!
-//! CPU is a reservation and no limit, so replicas whose peaks do not coincide can share room. A replica gets its mean use, and a part of
-//! the peak that its node has beyond the means, in proportion to its own standard deviation. Memory is a limit, so each replica gets its
-//! own peak.
+//! CPU is a reservation, not a limit, so replicas whose peaks do not coincide can share headroom. A replica gets its mean usage, plus a
+//! share of its node's peak above the means, proportional to its own standard deviation. Memory is a limit, so each replica gets its own
+//! peak.
 
 use icefield_spec::{Bytes, Cpu, Size};
 
 /// The standard deviations above its mean use that count as a node's peak: the 99th percentile of a normal distribution. The measured
 /// percentile rests on three values of a day, and says less about the next one.
 const PEAK_Z_SCORE: f32 = 2.33;
-/// The share of the time in which full nodes are to have had enough CPU, by the margin.
+/// The fraction of time for which the margin should have given full nodes enough CPU.
 const TARGET_COVERAGE: f32 = 0.996;
-/// The least and the largest margin for CPU, and the one without past days.
+/// The minimum and maximum CPU margin, and the default without history.
 const CPU_MARGINS: [f32; 3] = [1.05, 2.0, 1.3];
-/// The least and the largest margin for memory.
+/// The minimum and maximum memory margin.
 const MEMORY_MARGINS: [f32; 2] = [1.2, 1.5];
-/// The margin for memory that is near its limit. The least margin must not be enough less to take it back.
+/// The margin for memory that is near its limit. It must be close enough to the minimum margin that the next recommendation does not undo
+/// the increase.
 const NEAR_LIMIT_MARGIN: f32 = 1.375;
-/// The number of parts of a day in which the last one counts as recent use.
+/// The last 1/N of a day counts as recent usage.
 const RECENT_PARTS: usize = 24;
 /// The least CPU of a replica, in cores.
 const MIN_CPU: f32 = 0.01;
 /// The least memory of a replica. Its start is rarely measured, and needs some too.
 const MIN_MEMORY: Bytes = Bytes::new(32 << 20);
 
-/// The cores that one replica of each service has used in the same even intervals of a day; NaN where nothing was measured.
+/// A day of aligned CPU samples for one replica of each service, in cores; NaN for missing samples.
 #[derive(Debug, Clone, Copy)]
 pub struct FleetDay<'a>(pub &'a [Vec<f32>]);
 
@@ -114,7 +115,7 @@ pub fn proposed_memory(peaks: &[f32]) -> Option<Bytes> {
     Some(mebibytes(peak * margin.min(most)).max(MIN_MEMORY))
 }
 
-/// Returns more memory for a replica that has `used` nine tenths of its `limit`. More than the limit is not believed.
+/// Returns a higher memory limit for a replica that has `used` 90% of its `limit`. Usage above the limit is treated as implausible.
 pub fn memory_near_limit(used: f32, limit: Bytes) -> Option<Bytes> {
     let limit = limit.get() as f32;
     (used > 0.9 * limit).then(|| mebibytes(used.min(limit) * NEAR_LIMIT_MARGIN))
@@ -122,7 +123,7 @@ pub fn memory_near_limit(used: f32, limit: Bytes) -> Option<Bytes> {
 
 /// Returns the size to change to. Small differences change nothing, and a size at most quadruples in one step.
 ///
-/// `may_shrink` is true if enough is known for less.
+/// `may_shrink` is true if there is enough data to scale down.
 pub fn next_size(present: Size, proposed: Size, may_shrink: bool) -> Size {
     let next = |present: u64, proposed: u64| match proposed as f64 / present as f64 {
         ratio if ratio > 1.15 => proposed.min(present.saturating_mul(4)),
@@ -160,7 +161,7 @@ fn root_mean_square(values: impl ExactSizeIterator<Item = f32>) -> f32 {
     (values.map(|value| value * value).sum::<f32>() / count).sqrt()
 }
 
-/// Adds up series, value by value.
+/// Sums series element-wise.
 fn sum_series(series: impl Iterator<Item = impl ExactSizeIterator<Item = f32>>) -> Vec<f32> {
     let mut total = Vec::new();
     for values in series {

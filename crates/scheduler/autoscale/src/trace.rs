@@ -1,4 +1,4 @@
-/// The need of a service at even intervals.
+/// A service's need as an evenly sampled time series.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Trace {
     /// The time of the first value.
@@ -10,7 +10,7 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// The most values of a trace. A longer time gets a longer step.
+    /// The maximum number of samples. Longer periods are downsampled.
     const MAX_SAMPLES: u32 = 100_000;
 
     /// Creates a trace from measurements in the order of time, each with its start and its seconds. Of several within one step, the

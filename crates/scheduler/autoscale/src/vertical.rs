@@ -1,11 +1,11 @@
-//! The rule of Kubernetes' vertical autoscaler for CPU, as a peer in replays.
+//! The CPU recommender of the Kubernetes VPA, as a baseline for replays.
 
 /// The ratio between the bounds of two buckets, and the bound of the first one.
 const BUCKETS: (f64, f64) = (1.05, 0.01);
 /// The quantile that is proposed, and the margin above it.
 const TARGET: (f64, f64) = (0.9, 1.15);
 
-/// A histogram whose values lose half their weight in a day.
+/// A histogram with a half-life of one day.
 pub(crate) struct DecayingHistogram {
     weights: [f64; 512],
 }
@@ -33,7 +33,7 @@ impl DecayingHistogram {
     }
 }
 
-/// Returns the cores that the rule of Kubernetes' vertical autoscaler proposes after one day with these cores at even intervals.
+/// Returns the VPA's CPU recommendation, in cores, after one day of evenly spaced samples.
 pub fn vertical_proposal(day: &[f32]) -> Option<f64> {
     let mut histogram = DecayingHistogram::new();
     day.iter().enumerate().for_each(|(at, cores)| histogram.add(f64::from(*cores), at as f64 / day.len() as f64));

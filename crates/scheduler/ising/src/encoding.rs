@@ -18,14 +18,14 @@ const VIOLATION_PENALTY: f64 = 3.0;
 /// The weights of the penalties, in typical costs of a move.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Penalties {
-    /// The penalty for a replica with no place or with two.
+    /// The penalty for assigning a replica to no node or to two.
     pub(crate) one_hot: f64,
     /// The penalty for a load that is off by the node's room plus a typical replica.
     pub(crate) load: f64,
 }
 
 impl Penalties {
-    /// Draws weights, evenly on a logarithmic scale. No single pair suits both full and empty nodes.
+    /// Samples the weights log-uniformly. No single pair suits both full and empty nodes.
     pub(crate) fn draw(random: &mut Random) -> Self {
         let mut between = |least: f64, max_choices: f64| least * (max_choices / least).powf(random.fraction());
         Self { one_hot: between(1.0, 3.0), load: between(0.3, 6.0) }

@@ -32,7 +32,7 @@ pub enum InvalidModel {
     /// A coupling names one spin twice.
     #[error("spin {0} is coupled to itself; name two different spins")]
     SelfCoupling(u32),
-    /// A weight is infinite or no number.
+    /// A weight is infinite or NaN.
     #[error("a weight is not a finite number; use smaller weights")]
     NotFinite,
 }

@@ -11,7 +11,7 @@ pub struct Extent {
     pub choices: usize,
 }
 
-/// A place that a replica could take.
+/// A candidate node for a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Choice {
     pub(crate) replica: u32,
@@ -113,7 +113,7 @@ fn one_of<'a, T>(items: &'a [T], random: &mut Random) -> Option<&'a T> {
     items.get(random.below(items.len()))
 }
 
-/// Puts a replica in a place, whether the rules allow that or not. Returns the choice that undoes it.
+/// Assigns a replica without checking the rules. Returns the choice that undoes it.
 pub(crate) fn relocate(state: &mut State<'_>, Choice { replica, node }: Choice) -> Choice {
     let before = state.take(replica);
     if let Some(node) = node {

@@ -2,10 +2,10 @@ use icefield_optimizer::Random;
 
 use crate::Ising;
 
-/// A setting of all spins of a model: `true` for 1, `false` for −1.
+/// A spin configuration: `true` for 1, `false` for −1.
 pub type Spins = Vec<bool>;
 
-/// A method of finding settings of low energy.
+/// A method for finding low-energy spin configurations.
 pub trait Sampler {
     /// Returns the settings of one run. Calls `stop` between its steps, and returns none once that is true.
     fn sample(&mut self, model: &Ising, random: &mut Random, stop: &dyn Fn() -> bool) -> Vec<Spins>;

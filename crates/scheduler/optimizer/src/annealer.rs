@@ -23,10 +23,9 @@ const STRIDE: u64 = 256;
 
 /// One thread's search: simulated annealing over changes of one to a few replicas.
 ///
-/// Shifts and swaps are cheap and frequent. Chains get around resources that are held on two nodes at once.
-/// Rearrangements make room for large replicas. Every change that it considers is admitted by the rules, except that
-/// capacities may be exceeded for a while, at a rising cost: see [`ExcessPrice`]. A layout counts as the best one only if
-/// it exceeds capacities by no more than the start.
+/// Shifts and swaps are cheap and frequent. Chains work around resources that are held on two nodes at once. Rearrangements free capacity
+/// for large replicas. Every change satisfies the hard rules, except that nodes may be temporarily overcommitted at a rising cost; see
+/// [`ExcessPrice`]. A layout can become the best only if it is no more overcommitted than the initial one.
 pub(crate) struct Annealer<'p, 'a> {
     state: State<'p>,
     effort: &'a Effort<'a>,
@@ -40,10 +39,10 @@ pub(crate) struct Annealer<'p, 'a> {
     /// better that way. The others start at a higher temperature and stay valid, and so find the layouts that need it.
     may_exceed: bool,
     excess_price: ExcessPrice,
-    /// Takes the place of the temperature and of exceeded capacities in every second thread, if the replicas are small.
+    /// Replaces temperature and overcommit in every second thread, if replicas are small.
     smoothing: Option<Smoothing>,
     possible_nodes: PossibleNodes,
-    /// True if there are transient resources: a moved replica then takes up room on its start node until it goes back there.
+    /// True if there are transient resources, which a moved replica keeps consuming on its original node.
     has_transient: bool,
     /// The replicas that may move.
     movable: Vec<u32>,
@@ -87,7 +86,7 @@ impl<'p, 'a> Annealer<'p, 'a> {
         }
     }
 
-    /// Searches until the effort is spent. Returns the number of steps.
+    /// Searches until the budget is exhausted. Returns the number of steps.
     pub(crate) fn run(mut self, shared: &SharedBest, progress: &mut dyn FnMut(&Progress)) -> u64 {
         if self.movable.is_empty() || self.state.model().nodes == 0 {
             return 0;
@@ -127,7 +126,7 @@ impl<'p, 'a> Annealer<'p, 'a> {
         self.limit.is_some_and(|limit| self.steps >= limit) || (self.effort.stop)()
     }
 
-    /// Returns the share of the effort that is spent, from 0 to 1, if that can be known.
+    /// Returns the fraction of the budget used, from 0 to 1, if known.
     fn spent(&self) -> Option<f64> {
         match (self.limit, self.effort.spent) {
             (Some(limit), _) => Some(self.steps as f64 / limit.max(1) as f64),

@@ -2,7 +2,7 @@ use std::fmt;
 
 use crate::Cost;
 
-/// The settings and limits of a search.
+/// The settings and budget of a search.
 #[derive(Clone, Copy)]
 pub struct Effort<'a> {
     /// The seed of the random choices.

@@ -1,4 +1,4 @@
-//! Improvement search: finds a better layout of replicas on nodes, given time.
+//! Local search that improves the assignment of replicas to nodes within a time budget.
 //!
 //! The crate knows only numbers: no names, no clock, no I/O. A [`Problem`] says what to place, on which nodes, and
 //! under which rules and costs. A [`State`] is a layout with its counts and costs. [`improve`] searches for a better

@@ -4,10 +4,10 @@ pub(crate) use service_rules::{Bound, Pair, ServiceRules, Step};
 
 use crate::Problem;
 
-/// The number for no node: the place of an unplaced replica, and the start of a new one.
+/// The sentinel node index of an unplaced replica, and the start node of a new one.
 pub(crate) const NO_NODE: u32 = u32::MAX;
 
-/// A problem in the form that the search reads: flat vectors, with everything that follows from the problem computed once.
+/// A problem preprocessed for the search: flat vectors, with all derived values precomputed.
 #[derive(Debug)]
 pub(crate) struct Model<'p> {
     pub(crate) problem: &'p Problem,

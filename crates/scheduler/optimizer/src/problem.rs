@@ -5,7 +5,7 @@ use crate::BitSet;
 /// The domain of a node that does not have the label.
 pub const NO_DOMAIN: u32 = u32::MAX;
 
-/// A placement problem in numbers. Everything is referred to by its index.
+/// A numeric placement problem. Everything is referenced by index.
 ///
 /// All sums must fit in 64 bits: [`Problem::check`] refuses a problem in which one may not.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -16,11 +16,11 @@ pub struct Problem {
     pub nodes: Vec<Node>,
     /// Pairs of resources that should stay free in proportion.
     pub balances: Vec<Balance>,
-    /// The ways to divide the nodes into domains.
+    /// The topology labels, each of which partitions the nodes into domains.
     pub labels: Vec<Label>,
     /// The kinds of identical replicas.
     pub kinds: Vec<Kind>,
-    /// The services: groups of replicas that rules bind together.
+    /// The services: groups of replicas that share constraints.
     pub services: Vec<Service>,
     /// The replicas to place.
     pub replicas: Vec<Replica>,
@@ -34,7 +34,7 @@ pub struct Problem {
     pub fill_scale: i64,
 }
 
-/// A resource that nodes have an amount of.
+/// A quantifiable node resource.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Resource {
     /// True if a replica that has moved also uses it on the node that it left.
@@ -69,7 +69,7 @@ pub struct Balance {
     pub weight: i64,
 }
 
-/// A way to divide the nodes into domains.
+/// A topology label, which partitions the nodes into domains.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Label {
     /// The domain of each node, or [`NO_DOMAIN`].
@@ -91,7 +91,7 @@ pub struct Kind {
     pub allowed: Option<BitSet>,
     /// The domains that the replicas prefer.
     pub gains: Vec<Gain>,
-    /// Things that a node can give to only one replica, such as fixed ports.
+    /// Resources that only one replica per node can hold, such as fixed ports.
     pub exclusive: Box<[u32]>,
     /// 1 to balance the use of the nodes, −1 to pack the replicas on few nodes, 0 if neither matters.
     pub fill: i64,
@@ -118,7 +118,7 @@ impl Default for Kind {
 /// A preference: each replica in this domain takes `points` off the cost.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Gain {
-    /// The label that divides the nodes into domains.
+    /// The topology label.
     pub label: u32,
     /// The domain.
     pub domain: u32,
@@ -129,19 +129,17 @@ pub struct Gain {
 /// The rules of a group of replicas.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Service {
-    /// The most replicas in a domain.
+    /// The maximum number of replicas per domain.
     pub limits: Vec<Limit>,
-    /// The fewest domains with a replica.
+    /// The minimum number of occupied domains.
     pub min_domains: Vec<MinDomains>,
-    /// The greatest difference between the numbers of replicas in the domains.
+    /// The maximum difference in replica count between domains.
     pub max_skew: Vec<Skew>,
-    /// The costs of unequal numbers of replicas in the domains.
+    /// The costs of uneven spreading.
     pub even: Vec<Even>,
-    /// Other services that must be near: each replica needs at least one of theirs in its domain. If it is the same
-    /// service, all its replicas must be in one domain.
+    /// Affinity: each replica needs a replica of the other service in its domain. With self-affinity, all replicas must be in one domain.
     pub near: Vec<Link>,
-    /// Other services that must be apart: neither service may have a replica in a domain of the other. If it is the
-    /// same service, each domain has at most one replica.
+    /// Anti-affinity: the two services must not share a domain. With self-anti-affinity, each domain holds at most one replica.
     pub apart: Vec<Link>,
     /// The gains from sharing domains with other services.
     pub traffic: Vec<Traffic>,
@@ -153,7 +151,7 @@ pub struct Service {
 pub struct Traffic {
     /// The other service, which must not be this one.
     pub service: u32,
-    /// The label that divides the nodes into domains.
+    /// The topology label.
     pub label: u32,
     /// The part of the traffic's cost that falls on each replica of this service.
     pub own: i64,
@@ -164,9 +162,9 @@ pub struct Traffic {
 /// A limit of `max` replicas of the service in each domain. None may be on a node without the label.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Limit {
-    /// The label that divides the nodes into domains.
+    /// The topology label.
     pub label: u32,
-    /// The most replicas in a domain.
+    /// The maximum number of replicas per domain.
     pub max: u32,
 }
 
@@ -174,18 +172,18 @@ pub struct Limit {
 /// each placed replica is enough.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct MinDomains {
-    /// The label that divides the nodes into domains.
+    /// The topology label.
     pub label: u32,
-    /// The fewest domains.
+    /// The minimum number of domains.
     pub count: u32,
 }
 
 /// A limit for the difference between the numbers of replicas in the eligible domains. No replica may be on a node without the label.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Skew {
-    /// The label that divides the nodes into domains.
+    /// The topology label.
     pub label: u32,
-    /// The greatest difference.
+    /// The maximum skew.
     pub skew: u32,
     /// The eligible domains.
     pub domains: Box<[u32]>,
@@ -195,18 +193,18 @@ pub struct Skew {
 /// label costs `step` × the number of replicas that the service has.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Even {
-    /// The label that divides the nodes into domains.
+    /// The topology label.
     pub label: u32,
     /// The cost of each pair of replicas in the same domain.
     pub step: i64,
 }
 
-/// Another service, and the label whose domains matter for the rule.
+/// The target service and topology label of an affinity or anti-affinity rule.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Link {
     /// The other service.
     pub service: u32,
-    /// The label that divides the nodes into domains.
+    /// The topology label.
     pub label: u32,
 }
 

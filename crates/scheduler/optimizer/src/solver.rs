@@ -2,7 +2,7 @@ use crate::{Effort, Improved, InvalidProblem, Problem, Progress, improve};
 
 /// A method of finding a better layout.
 pub trait Solver: Sync {
-    /// Returns the name by which people choose the solver.
+    /// Returns the user-facing name of the solver.
     fn name(&self) -> &'static str;
 
     /// Searches for a better layout than `start` until the effort is spent, with the contract of [`improve`]: the result

@@ -22,7 +22,7 @@ use self::tallies::Tallies;
 use crate::model::{Model, NO_NODE};
 use crate::{Cost, InvalidProblem, Problem};
 
-/// A layout with all counts that rules and costs depend on, so that a change is cheap.
+/// A layout with incrementally maintained counts and costs, so that evaluating a change is cheap.
 #[derive(Debug, Clone)]
 pub struct State<'p> {
     model: Arc<Model<'p>>,

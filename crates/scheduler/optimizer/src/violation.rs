@@ -7,7 +7,7 @@ pub struct Violation {
     pub by: i64,
 }
 
-/// A hard rule, with the place where it applies.
+/// A hard rule, with the objects that it applies to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Rule {
     /// A node's capacity for a resource is not exceeded by what its replicas use and what is held for replicas that have left.
@@ -33,39 +33,39 @@ pub enum Rule {
     Limit {
         /// The service.
         service: u32,
-        /// The label that divides the nodes into domains.
+        /// The topology label.
         label: u32,
     },
     /// Enough domains have a replica of a service.
     MinDomains {
         /// The service.
         service: u32,
-        /// The label that divides the nodes into domains.
+        /// The topology label.
         label: u32,
     },
     /// The numbers of a service's replicas in the domains do not differ too much.
     Skew {
         /// The service.
         service: u32,
-        /// The label that divides the nodes into domains.
+        /// The topology label.
         label: u32,
     },
     /// Each replica of a service has one of another service in its domain.
     Near {
         /// The service.
         service: u32,
-        /// The service that it needs near it.
+        /// The affinity target.
         other: u32,
-        /// The label that divides the nodes into domains.
+        /// The topology label.
         label: u32,
     },
     /// No replica of a service is in a domain with replicas of another service.
     Apart {
         /// The service.
         service: u32,
-        /// The service that it avoids.
+        /// The anti-affinity target.
         other: u32,
-        /// The label that divides the nodes into domains.
+        /// The topology label.
         label: u32,
     },
 }

@@ -2,7 +2,7 @@ use std::collections::BTreeMap;
 
 use icefield_spec::{Amount, Bytes, Cpu, Name, Port, Privilege, ReplicaIndex, Revision, Rules, Service, Unit};
 
-/// Identical replicas of one service revision that must run.
+/// A scheduling request for identical replicas of one service revision.
 ///
 /// During a rollout a service has two demands: the replicas still at the old revision and those at the new one.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -19,7 +19,7 @@ pub struct Demand {
     pub resources: BTreeMap<String, Amount>,
     /// The ports that one replica needs.
     pub ports: BTreeMap<Name, Port>,
-    /// The rules for the nodes that the replicas may and should be on.
+    /// The placement constraints and preferences.
     pub rules: Rules,
     /// True if at most one replica of the service may be on a node, whatever the rules say.
     pub one_per_node: bool,
@@ -27,20 +27,20 @@ pub struct Demand {
     pub driver: Option<String>,
     /// The users, groups and capabilities that the node's agent must allow.
     pub privileges: Vec<Privilege>,
-    /// The priority. Where there is no room for all, replicas of lower priority give way.
+    /// The priority. When capacity is short, lower-priority replicas are preempted.
     pub priority: i32,
     /// The namespace whose quota the replicas count towards.
     pub namespace: Option<Name>,
-    /// The node that each tied replica must be on, by the replica's index.
+    /// The node of each pinned replica, by replica index.
     pub pins: BTreeMap<ReplicaIndex, Name>,
-    /// True if the replicas keep their place on a lost node: no other node may run them, and the lost one may still do so.
+    /// True if the replicas stay assigned to a lost node: it may still be running them, so no other node may.
     pub survives_loss: bool,
-    /// True if these replicas run beside the service's own ones for a while, as during a blue/green rollout. They are
-    /// spread separately: neither kind takes the other into account.
+    /// True for a temporary parallel set of replicas, as in a blue/green rollout. It is spread independently of the service's main set.
     pub beside: bool,
-    /// True if these replicas take only room that is free: no other replica is evicted or moved for them.
+    /// True if these replicas use only free capacity, and never preempt or move others.
     pub optional: bool,
-    /// True if room was kept for these replicas and is free now. They are placed before others of their priority, which could take it.
+    /// True if a capacity reservation for these replicas was just released. They are placed before others of equal priority, which could
+    /// take that capacity.
     pub had_reservation: bool,
 }
 

@@ -1,14 +1,14 @@
-//! The engine keeps all facts as numbers (`world`) and decides in a working copy of the placement (`state`).
+//! The engine interns its inputs into index-based tables (`world`) and schedules on a working copy of the placement (`state`).
 //!
-//! A decision has these steps:
+//! A scheduling pass has these steps:
 //!
-//! 1. `settle` removes the replicas that break a hard rule on their node.
-//! 2. `place` places the unplaced replicas, group by group. `preempt` evicts replicas of lower priority for them.
-//! 3. `fit` looks for room by moving other replicas. `backtrack` tries all combinations, if there are few enough.
-//! 4. `improve` searches for a better layout, if the caller asks for that.
-//! 5. `report` returns the changes with their reasons. `untolerated` finds the rules that exclude a replica.
+//! 1. `settle` evicts replicas that violate a hard rule on their node.
+//! 2. `place` places pending replicas group by group. `preempt` evicts lower-priority replicas for them.
+//! 3. `fit` repacks other replicas to free capacity. `backtrack` searches exhaustively if the problem is small.
+//! 4. `improve` optimizes the layout, if the caller requests it.
+//! 5. `report` returns the changes with their reasons. `exclusions` finds the rules that make a replica unschedulable.
 //!
-//! After that, the working copy returns to the real placement, until the caller reports that the changes were made.
+//! The working copy is then rolled back, until the caller reports that the changes were applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -64,7 +64,7 @@ pub(crate) use side::Side;
 pub(crate) use state::State;
 pub(crate) use world::World;
 
-/// The most attempts to find room by moving placed replicas.
+/// The maximum number of repacking attempts.
 const MAX_ROUNDS: usize = 4;
 
 /// Converts free amounts, which may be negative, into a size.
@@ -73,14 +73,13 @@ fn room(free: impl Fn(ResourceId) -> i128) -> Size {
     Size { cpu: Cpu::from_millis(amount(ResourceId::CPU)), memory: Bytes::new(amount(ResourceId::MEMORY)) }
 }
 
-/// Decides where replicas run.
+/// The scheduler: decides where replicas run.
 ///
-/// A running replica is moved only if it breaks a hard rule on its node, and not just because another node is better. An
-/// unplaced replica goes to the node with the most points among those that every hard rule admits. Among nodes with
-/// equal points, the first by name wins.
+/// A running replica moves only if it violates a hard rule, never just because another node is better. A pending replica goes to the
+/// highest-scoring node that passes every hard rule. Ties are broken by node name.
 ///
-/// The engine indexes what it is fed, so that a small change costs little even in a large fleet. Its answers depend
-/// only on what it was fed, not on the order of feeding or on earlier answers.
+/// The engine indexes its inputs incrementally, so a small change is cheap even in a large fleet. It is deterministic: results depend only
+/// on the current inputs, not on update order or earlier results.
 #[derive(Debug, Default)]
 pub struct Engine {
     hosts: BTreeMap<Name, Arc<Host>>,
@@ -90,7 +89,7 @@ pub struct Engine {
     objective: Objective,
     /// Placed replicas that no demand asks for.
     obsolete: BTreeSet<ReplicaId>,
-    /// The facts above as numbers. Built on first use, and dropped when a change would give the numbers another meaning.
+    /// The indexed form of the inputs above. Built lazily, and dropped when a change would invalidate the indexes.
     state: Option<State>,
 }
 
@@ -100,7 +99,7 @@ impl Engine {
         Self::default()
     }
 
-    /// Adds a node or updates its facts.
+    /// Adds or updates a node.
     pub fn set_host(&mut self, host: Host) {
         let name = host.name.clone();
         let host = Arc::new(host);
@@ -148,7 +147,7 @@ impl Engine {
         }
     }
 
-    /// Sets the limits on what a namespace's replicas may need together. `None` removes the limits.
+    /// Sets the resource quota of a namespace. `None` removes it.
     pub fn set_quota(&mut self, namespace: Name, quota: Option<Quota>) {
         let before = match quota.clone() {
             Some(quota) => self.quotas.insert(namespace, quota),
@@ -167,7 +166,7 @@ impl Engine {
         }
     }
 
-    /// Sets the current place of `replica`; `None` if it is unplaced.
+    /// Sets the current assignment of `replica`; `None` if it is unplaced.
     pub fn set_replica(&mut self, replica: ReplicaId, assignment: Option<Assignment>) {
         let is_placed = assignment.is_some();
         match assignment {
@@ -194,7 +193,7 @@ impl Engine {
         }
     }
 
-    /// Sets the current places of all replicas.
+    /// Sets the current assignments of all replicas.
     pub fn set_placement(&mut self, placement: &Placement) {
         self.current = placement.clone();
         self.state = None;
@@ -205,7 +204,7 @@ impl Engine {
         self.with_decision(|state, current, obsolete, evictions| report::report(state, current, obsolete, evictions))
     }
 
-    /// Returns the CPU and the memory that replicas on `node` can still get, without its reserve.
+    /// Returns the unallocated CPU and memory of `node`, excluding its reserve.
     pub fn free_capacity(&mut self, node: &Name) -> Size {
         let state = self.built();
         let Some(node) = state.world.find_node(node) else { return Size::default() };
@@ -239,8 +238,7 @@ impl Engine {
         self.improve_and_report(&[&Annealing], effort, progress)
     }
 
-    /// Does the same as [`Self::improve`] with several solvers side by side, and takes the best valid placement; of
-    /// equal ones, that of the earlier solver.
+    /// Like [`Self::improve`], but runs several solvers in parallel and takes the best valid placement. The earlier solver wins ties.
     ///
     /// The solvers share the threads, but each gets at least one, and all of the steps. None is trusted: a placement is
     /// refused if it breaks a rule or does not have the cost that its solver claims.
@@ -289,8 +287,8 @@ impl Engine {
         })
     }
 
-    /// Returns the other nodes that `replica` could move to without breaking a rule or giving up a wish. The move may cost less than one
-    /// point, so the layout does not count. It makes no decision, so the placement must need no changes.
+    /// Returns the other nodes that `replica` could move to without violating a rule or losing a preference. A loss of less than one point
+    /// is allowed, so the layout score is ignored. No scheduling pass runs, so the placement must be up to date.
     pub fn equally_good_nodes(&mut self, replica: &ReplicaId) -> Vec<Name> {
         let mut state = self.state.take().unwrap_or_else(|| self.build());
         state.begin();
@@ -302,7 +300,7 @@ impl Engine {
         nodes.unwrap_or_default()
     }
 
-    /// Makes a whole decision, calls `read` with the resulting state, and then undoes the decision.
+    /// Runs a full scheduling pass, calls `read` with the resulting state, then rolls the pass back.
     fn with_decision<T>(
         &mut self,
         read: impl FnOnce(&mut State, &Placement, &BTreeSet<ReplicaId>, &mut Evictions) -> T,
@@ -326,7 +324,7 @@ impl Engine {
         if nothing_left {
             // No replica had to leave its node, so no node breaks a rule.
             state.work_queue.nodes.clear();
-            // A replica may have a service that it must be near only through the decision that was just undone.
+            // A replica's affinity may have been satisfied only by the pass that was just rolled back.
             let services = std::mem::take(&mut state.work_queue.services);
             state.work_queue.services =
                 services.into_iter().filter(|service| state.any_violates_affinity(*service)).collect();

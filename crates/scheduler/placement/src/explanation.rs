@@ -9,9 +9,9 @@ use crate::{Assignment, ReplicaId};
 pub struct Explanation {
     /// The replica.
     pub replica: ReplicaId,
-    /// The replica's place; `None` if it is unplaced.
+    /// The replica's assignment; `None` if it is unplaced.
     pub assignment: Option<Assignment>,
-    /// The parts of its node's score, as if the replica were placed now.
+    /// The breakdown of its node's score, as if the replica were placed now.
     pub score: Vec<ScorePart>,
     /// Up to three other nodes that could take the replica, best first.
     pub alternatives: Vec<Alternative>,
@@ -26,7 +26,7 @@ pub struct ScorePart {
     pub rule: String,
     /// The points; more is better.
     pub points: f64,
-    /// The fact behind the points: `"2 of 6 replicas are in zone a"`.
+    /// The reason for the score: `"2 of 6 replicas are in zone a"`.
     pub fact: String,
 }
 

@@ -2,7 +2,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_spec::{Amount, Bytes, Cpu, FleetNode, Name, PortRange, Privilege, Reserve};
 
-/// A node as placement sees it.
+/// The scheduler's view of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Host {
     /// The node's name.
@@ -21,36 +21,36 @@ pub struct Host {
     pub foreign_ports: BTreeSet<u16>,
     /// The node's labels, including the implied ones.
     pub labels: BTreeMap<String, String>,
-    /// Marks that keep away every service that does not tolerate them.
+    /// The node's taints, which repel services that do not tolerate them.
     pub taints: BTreeSet<String>,
     /// The capabilities of the node's agent; `None` if unknown. They are the kinds of [`icefield_spec::Run`] that it
     /// can start, and the users, groups and capabilities that services may have ([`Privilege::driver`]).
     pub drivers: Option<BTreeSet<String>>,
-    /// Tells whether the node takes new replicas and keeps those it has.
+    /// The node's scheduling state.
     pub schedulability: Schedulability,
 }
 
-/// A node's readiness to take new replicas and to keep those it has.
+/// Determines whether a node accepts new replicas and keeps its existing ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Schedulability {
-    /// The node keeps its replicas and takes new ones.
+    /// The node is schedulable.
     Ready,
-    /// The node may be about to be declared lost. It keeps its replicas, and takes no new ones until that is clear.
+    /// The node may soon be declared lost. It keeps its replicas, but is unschedulable meanwhile.
     Suspect,
-    /// The node's disk is nearly full. It keeps its replicas and takes no new ones.
+    /// The node is under disk pressure. It keeps its replicas, but is unschedulable.
     Full,
-    /// The node keeps its replicas and takes no new ones.
+    /// The node keeps its replicas, but is unschedulable.
     Cordoned,
-    /// The node is being drained step by step. It keeps each replica until that replica is asked to leave, and takes no new ones.
+    /// The node is being drained gradually. It is unschedulable, and keeps each replica until that one is evicted.
     Draining,
-    /// All replicas must leave the node.
+    /// All replicas are evicted from the node.
     Evicting,
-    /// The node is lost. Replicas that can be nowhere else keep their place ([`crate::Demand::survives_loss`]), all others must leave.
+    /// The node is lost. Its replicas are evicted, except those that cannot run elsewhere ([`crate::Demand::survives_loss`]).
     Lost,
 }
 
 impl Host {
-    /// Creates a node of this name and size that is ready to take replicas.
+    /// Creates a schedulable node with this name and capacity.
     pub fn new(name: Name, cpu: Cpu, memory: Bytes) -> Self {
         Self {
             labels: BTreeMap::from([("node".to_owned(), name.to_string())]),
@@ -80,7 +80,7 @@ impl Host {
         self.drivers.as_ref().is_none_or(allows)
     }
 
-    /// Creates a node from its declaration, ready to take replicas.
+    /// Creates a schedulable node from its spec.
     pub fn ready(node: &FleetNode<'_>) -> Self {
         Self {
             resources: node.machine.resources.clone(),

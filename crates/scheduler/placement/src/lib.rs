@@ -1,13 +1,13 @@
 //! Placement: decides which replica runs on which node, with which ports, and explains why.
 //!
-//! An [`Engine`] is fed the desired state and the facts: [`Demand`]s, [`Host`]s, quotas, the [`Objective`] and the
-//! current [`Placement`]. [`Engine::solve`] then returns a [`Solution`]. The engine reads no clock and no randomness. Its
-//! answer depends only on what it was fed, not on the order of feeding or on earlier answers.
+//! An [`Engine`] takes the desired and observed state: [`Demand`]s, [`Host`]s, quotas, the [`Objective`] and the current [`Placement`].
+//! [`Engine::solve`] then returns a [`Solution`]. The engine is deterministic: it uses no clock or randomness, and its result depends only
+//! on the current inputs, not on update order or earlier results.
 //!
 //! # Hard rules
 //!
-//! A hard rule admits a node or refuses it. Most apply both to a replica that arrives on a node and to one that is already
-//! there. A replica that breaks such a rule must leave its node.
+//! A hard rule filters nodes. Most apply both when a replica is scheduled and while it runs; a running replica that violates such a rule is
+//! evicted.
 //!
 //! | rule | applies to | requirement |
 //! |---|---|---|
@@ -33,24 +33,20 @@
 //!
 //! # Order of placement
 //!
-//! A running replica is moved only if it breaks a hard rule, and not just because another node is better. Unplaced
-//! replicas are placed group by group: higher priorities first, then services that others must be kept with, then replicas
-//! that few nodes can take, then large ones.
+//! A running replica moves only if it violates a hard rule, never just because another node is better. Pending replicas are placed group by
+//! group: higher priorities first, then affinity targets, then replicas with few feasible nodes, then large ones.
 //!
-//! A replica that finds no room preempts replicas of lower priority. It does so on the node where that does the least
-//! harm: where the evicted replicas have the lowest priorities, then where they are the fewest, then the smallest. Evicted
-//! replicas are placed elsewhere if possible.
+//! A replica that does not fit preempts lower-priority replicas on the node where that is least disruptive: lowest victim priority first,
+//! then fewest victims, then smallest. Victims are rescheduled if possible.
 //!
-//! If a replica is still unplaced only because of where others are, the engine looks for room by moving those: first by a
-//! short search, then, if there are few enough combinations, by trying all of them. So with a few dozen replicas it finds
-//! a placement in practically every case where one exists. In fleets of more than 500 nodes or 5,000 replicas this would
-//! take longer than a decision may; there, replicas without room wait until some becomes free.
+//! If a replica is still pending only because of fragmentation, the engine repacks other replicas: first with a short local search, then
+//! exhaustively if the problem is small enough. With a few dozen replicas, it finds a placement in practically every case where one exists.
+//! Beyond 500 nodes or 5,000 replicas this would take too long, so such replicas stay pending until capacity frees up.
 //!
-//! # Points
+//! # Scoring
 //!
-//! Among the nodes that are admitted, the one with the most points wins. Points are negated costs: they say how much a
-//! replica on this node adds to the cost of the whole placement. So the same measure serves to place a replica, to explain
-//! its place and to improve the whole.
+//! The feasible node with the highest score wins. Scores are negated costs, in points: they measure how much a replica on that node adds to
+//! the cost of the whole placement. The same measure is therefore used to schedule, explain and optimize.
 //!
 //! - **Evenness.** Each replica of the service in the same domain costs the next one there 128 points under the first
 //!   `spread`, 64 under the second, and so on by halves, or the spread's `weight`. A node without the label counts as if
@@ -66,18 +62,17 @@
 //!   one point for a whole node, so it only decides between nodes that are otherwise equal.
 //! - **Moves.** A replica that does not stay costs its `move_cost`. Only [`Engine::improve`] takes this into account.
 //!
-//! Among nodes with equal points, the first by name wins.
+//! Ties are broken by node name.
 //!
 //! # Performance
 //!
-//! The engine keeps all facts as numbers, in a working copy that follows every change. It makes each decision in this copy,
-//! reads off the result and undoes it. Identical replicas share one evaluation of the nodes: a tree of heaps yields the
-//! best node for each replica in turn. For one or two replicas, the engine keeps the nodes sorted by fullness for each
-//! replica size that was asked for (a *ladder*), so that a small change in a large fleet looks at few nodes.
+//! The engine keeps an indexed working copy that is updated incrementally. Each scheduling pass runs on this copy and is rolled back once
+//! the result is read. Identical replicas share one evaluation of the nodes: a tree of heaps yields the best node for each replica in turn.
+//! For one or two replicas, a *fit index* per replica size keeps the nodes sorted by utilization, so that a small change in a large fleet
+//! visits few nodes.
 //!
-//! [`Engine::improve`] translates the state into numbers for the search in `icefield-optimizer`. It carries out the layout that
-//! the search finds, without the moves that gain nothing, if every rule admits it. It can be stopped at any time. With a
-//! step limit and one thread, its result depends only on what the engine was fed.
+//! [`Engine::improve`] lowers the state to a problem for `icefield-optimizer`. It drops moves that gain nothing from the resulting layout,
+//! and applies it if all rules hold. It can be stopped at any time, and is deterministic with a step budget and one thread.
 //!
 //! # Words
 //!

@@ -11,7 +11,7 @@ use crate::{Assignment, Exclusion, ReplicaId};
 pub struct Solution {
     /// The changes, ordered by service and index. Empty if the current placement can stay as it is.
     pub changes: Vec<Change>,
-    /// The replicas that fit nowhere, ordered by service and index.
+    /// The unschedulable replicas, ordered by service and index.
     pub unplaced: Vec<Unplaced>,
 }
 
@@ -33,14 +33,14 @@ pub struct Change {
 pub enum ChangeKind {
     /// An unplaced replica is placed.
     Place {
-        /// The replica's new place.
+        /// The replica's new assignment.
         to: Assignment,
     },
     /// The replica moves to another node.
     Move {
         /// The node that the replica was on.
         from: Name,
-        /// The replica's new place.
+        /// The replica's new assignment.
         to: Assignment,
     },
     /// The replica stays on its node but gets another revision or other ports.
@@ -55,7 +55,7 @@ pub enum ChangeKind {
     },
 }
 
-/// A replica that fits nowhere.
+/// An unschedulable replica.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Unplaced {
     /// The replica.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::ReplicaId;
 
-/// The place of one replica: its node and ports.
+/// The node and ports assigned to one replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Assignment {
     /// The node that the replica is on.
@@ -19,11 +19,11 @@ pub struct Assignment {
     pub ports: BTreeMap<Name, u16>,
 }
 
-/// The places of all placed replicas, by service and then by index.
+/// The assignments of all placed replicas, by service and then by index.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(transparent)]
 pub struct Placement {
-    // Copies share the services that have not changed.
+    // Copy-on-write: clones share the services that have not changed.
     services: BTreeMap<ServiceName, Arc<BTreeMap<ReplicaIndex, Assignment>>>,
 }
 

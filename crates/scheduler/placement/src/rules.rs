@@ -1,7 +1,7 @@
 //! The placement rules, one per file: the check or the points, the messages, and the tests.
 //!
-//! Each rule is compiled once for a group of identical replicas and then evaluated for many nodes. A hard rule admits a
-//! node or refuses it; a soft rule gives it points.
+//! Each rule is compiled once per group of identical replicas, then evaluated for many nodes. Hard rules filter nodes; soft rules score
+//! them.
 
 mod schedulability;
 mod affinity;
@@ -37,7 +37,7 @@ pub(crate) use traffic::Traffic;
 /// One point in the engine's units, billionths. Points are whole numbers, so that sums do not depend on their order.
 pub(crate) const POINT: i64 = 1_000_000_000;
 
-/// A hard rule: one that must hold.
+/// A constraint that filters nodes.
 pub(crate) trait HardRule: Send + Sync {
     /// Returns the rule's name, such as `"require disk=ssd"`.
     fn name(&self, world: &World) -> String;
@@ -45,7 +45,7 @@ pub(crate) trait HardRule: Send + Sync {
     /// True if one more replica of the group may be on `node`.
     fn admits(&self, state: &State, node: NodeId) -> bool;
 
-    /// Removes the nodes that the rule refuses from `nodes`, which all take replicas.
+    /// Removes the nodes that the rule rejects from `nodes`, all of which are schedulable.
     fn retain_admitted(&self, state: &State, nodes: &mut Vec<NodeId>) {
         nodes.retain(|node| self.admits(state, *node));
     }
@@ -125,15 +125,15 @@ pub(crate) trait HardRule: Send + Sync {
 /// The replicas that a rule applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum AppliesTo {
-    /// Only replicas that arrive on a node.
+    /// Only replicas that are being scheduled.
     Arriving,
-    /// Arriving replicas, and those already on the node once everything else is placed.
+    /// Replicas being scheduled, and running ones once everything else is placed.
     AllOncePlaced,
-    /// Arriving replicas, and those already on the node.
+    /// Replicas being scheduled, and running ones.
     All,
 }
 
-/// A change after which a node can take a replica.
+/// A suggested change that would make a node feasible for a replica.
 pub(crate) struct Remedy {
     pub(crate) text: String,
     pub(crate) new_node: NewNodeValue,
@@ -150,7 +150,7 @@ pub(crate) enum NewNodeValue {
     Better,
 }
 
-/// The answer to whether another node like the one in question would be admitted.
+/// The feasibility of a new, empty node like the excluded one.
 pub(crate) enum SimilarNode {
     Admitted,
     /// Admitted if it has more of something. The text follows `"at least"`, as in `"5 cpu"`.
@@ -188,7 +188,7 @@ pub(crate) struct ByDomain {
     pub(crate) outside: i64,
 }
 
-/// A soft rule: one that gives points.
+/// A preference that scores nodes.
 pub(crate) trait SoftRule: Send + Sync {
     /// Returns the rule's name, such as `"prefer zone=a"`.
     fn name(&self, world: &World) -> String;
@@ -217,7 +217,7 @@ pub(crate) trait SoftRule: Send + Sync {
         false
     }
 
-    /// Returns the fact behind the points, for people.
+    /// Returns a human-readable reason for the score.
     fn fact(&self, state: &State, node: NodeId) -> String;
 
     /// Returns the label whose domains share their points: a replica on one node then changes the points of all nodes

@@ -4,7 +4,7 @@ use super::Annealer;
 use crate::model::NO_NODE;
 use crate::state::Quality;
 
-/// The most replicas that are removed to make room.
+/// The maximum number of replicas evicted in one rearrangement.
 const MAX_EVICTIONS: usize = 7;
 
 /// The number of nodes that are tried for each of them.
@@ -97,7 +97,7 @@ impl Annealer<'_, '_> {
                 return false;
             }
             let mut other = members[self.random.below(members.len())];
-            // Prefer one that helps. A large replica would hardly find another place, and one that uses nothing scarce makes no room.
+            // Prefer a useful victim: a large replica is hard to place again, and one that uses nothing scarce frees nothing.
             for _ in 0..3 {
                 if self.state.eviction_helps(other, replica, node) {
                     break;
@@ -111,7 +111,7 @@ impl Annealer<'_, '_> {
         }
     }
 
-    /// Removes the replicas near `node` that need a removed one. Places for them are found as for all others.
+    /// Evicts the replicas near `node` whose affinity depended on an evicted one. They are placed again like the others.
     fn take_stranded(&mut self, node: u32) -> bool {
         let mut index = 0;
         while let Some((taken, _)) = self.taken.get(index).copied() {
@@ -126,7 +126,7 @@ impl Annealer<'_, '_> {
         true
     }
 
-    /// Moves the replicas that this one needs near it from its old node to the new one.
+    /// Moves this replica's affinity targets along with it to the new node.
     fn bring_needed(&mut self, replica: u32, left: u32, node: u32) -> bool {
         while let Some(service) = self.state.unmet_affinity(self.state.model().service(replica), node) {
             let Some(member) = (left != NO_NODE).then(|| self.member(service, left)).flatten() else { return false };

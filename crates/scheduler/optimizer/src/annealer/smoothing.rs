@@ -1,7 +1,7 @@
 use crate::State;
 use crate::model::Model;
 
-/// The number of movable replicas for each node from which replicas count as small.
+/// The number of movable replicas per node at which replicas count as small.
 const SMALL_REPLICA_DENSITY: usize = 100;
 
 /// The widths at the start and at the end of the smoothing, as shares of a node's capacity.

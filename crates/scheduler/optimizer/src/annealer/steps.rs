@@ -15,7 +15,7 @@ const EXCESS_CHAIN: usize = 100;
 /// The same as [`SWAP`] while capacities may be exceeded. From here on, the step considers a shift of one replica.
 const EXCESS_SWAP: usize = EXCESS_CHAIN + 400;
 
-/// The numbers of small replicas among which one is chosen to move, and to make way for it.
+/// The sample sizes for choosing a small replica to move, and one to displace.
 const CANDIDATES: usize = 3;
 const PARTNERS: usize = 4;
 
@@ -108,7 +108,7 @@ impl Annealer<'_, '_> {
         self.is_movable[member as usize].then_some(member)
     }
 
-    /// True if the search accepts a change with this cost. Chance decides if the cost is positive.
+    /// The Metropolis criterion: accepts every improvement, and a positive cost at random.
     fn accepts(&mut self, cost: i64) -> bool {
         cost <= 0 || cost as f64 <= self.temperature.now() * self.noise.next(&mut self.random)
     }

@@ -1,7 +1,7 @@
 use crate::State;
 use crate::random::Random;
 
-/// The share of the search, at its start, in which only improvements are accepted.
+/// The initial fraction of the search that is greedy descent.
 const DESCENT: f64 = 0.03;
 
 /// The initial temperature, as a multiple of the average cost of a change for the worse.

@@ -11,9 +11,9 @@ pub(crate) struct ServiceRules {
     pub(crate) min_domains: Vec<Bound>,
     pub(crate) skews: Vec<SkewRule>,
     pub(crate) evens: Vec<Step>,
-    /// Each replica of this service needs one of the other service in its domain.
+    /// Affinity: each replica of this service needs one of the other service in its domain.
     pub(crate) near: Vec<Pair>,
-    /// Each replica of the other service needs one of this service in its domain.
+    /// Reverse affinity: each replica of the other service needs one of this service in its domain.
     pub(crate) needed_by: Vec<Pair>,
     pub(crate) apart: Vec<Pair>,
     /// All replicas of the service must be in one domain.

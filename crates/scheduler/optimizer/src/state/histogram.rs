@@ -1,5 +1,4 @@
-/// The number of domains with each number of replicas. It gives the least and the greatest number of replicas without a
-/// look at the domains.
+/// A histogram of domains by replica count, which gives the min and max count without scanning the domains.
 #[derive(Debug, Clone)]
 pub(crate) struct Histogram {
     /// The number of domains, by number of replicas.

@@ -81,7 +81,7 @@ impl State<'_> {
         self.over.iter().zip(self.model.weight.iter().cycle()).map(|(over, weight)| weight * over.max(&0)).sum()
     }
 
-    /// True if the node has room for a replica that is elsewhere.
+    /// True if a replica from another node fits on this one.
     #[inline]
     pub(crate) fn fits(&self, replica: u32, node: u32) -> bool {
         let model = &*self.model;
@@ -89,7 +89,7 @@ impl State<'_> {
         free.iter().zip(model.hold(replica, node)).all(|(free, hold)| free >= hold || *hold == 0)
     }
 
-    /// True if the node has room for the replica `joins` once `leaves` has left.
+    /// True if the replica `joins` fits on the node once `leaves` is removed.
     #[inline]
     pub(super) fn fits_replacing(&self, joins: u32, leaves: u32, node: u32) -> bool {
         let model = &*self.model;

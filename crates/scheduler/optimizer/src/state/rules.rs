@@ -91,13 +91,13 @@ impl State<'_> {
             + self.traffic_joining(rules, node)
     }
 
-    /// Returns a service that a replica of this one needs near it and would not find near the node, if there is one.
+    /// Returns a service with which this one's affinity would be unsatisfied on the node, if any.
     pub(crate) fn unmet_affinity(&self, service: usize, node: u32) -> Option<usize> {
         let mut near = self.model.rules[service].near.iter();
         Some(near.find(|near| self.within(near.theirs, near.label, node) == Some(0))?.service)
     }
 
-    /// Returns a service whose replicas near the node need a replica of this service there but have none, if there is one.
+    /// Returns a service whose affinity with this one is unsatisfied in the node's domain, if any.
     pub(crate) fn stranded_service(&self, service: usize, node: u32) -> Option<usize> {
         let within = |tally, label| self.within(tally, label, node);
         let mut needed = self.model.rules[service].needed_by.iter();

@@ -1,6 +1,6 @@
 use crate::NO_DOMAIN;
 
-/// If all tables together have at most this many numbers, they are plain arrays, however many of the numbers are 0.
+/// Up to this many entries in total, the tables are dense arrays, however sparse their contents.
 const SMALL: usize = 1 << 22;
 
 /// The number of a service's replicas in each domain of a label, for every pair of service and label that a rule needs.

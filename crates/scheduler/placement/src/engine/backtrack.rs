@@ -6,7 +6,7 @@ use super::improve::breaks_no_rule;
 use super::service::Binding;
 use super::state::State;
 
-/// The most replicas for which all combinations are tried. With more, the search would practically never end.
+/// The maximum number of replicas for exhaustive search, which is intractable beyond it.
 const MAX_REPLICAS: usize = 40;
 
 /// The most placements that are tried in one search.
@@ -48,11 +48,11 @@ pub(super) fn place_all(state: &mut State, missing: &[ReplicaKey], may_move: &[R
 /// A replica to place on any node.
 struct Trial {
     key: ReplicaKey,
-    /// The replica's previous place, if it had one.
+    /// The replica's previous binding, if any.
     previous: Option<Binding>,
     /// The node that the replica leaves unless it returns there. Until then it needs its transient resources on that node.
     held_on: Option<NodeId>,
-    /// The number of nodes that could take the replica.
+    /// The number of feasible nodes.
     choice: usize,
     /// The share of the whole fleet that the replica needs.
     size: i64,

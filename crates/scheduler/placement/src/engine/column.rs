@@ -101,7 +101,7 @@ impl LabelColumn {
         self.sharing == 0
     }
 
-    /// Describes the domain of `node` for people: `"in zone a"`, `"on node n1"`, `"on a node without the label zone"`.
+    /// Formats the domain of `node` for messages: `"in zone a"`, `"on node n1"`, `"on a node without the label zone"`.
     pub(crate) fn location(&self, node: NodeId) -> String {
         match self.value(node) {
             Some(value) => format!("{} {} {value}", self.preposition(), self.label),

@@ -6,8 +6,8 @@ use super::Engine;
 use crate::{Schedulability, Host};
 
 impl Engine {
-    /// Assigns the replicas of a daemon to nodes, by index. Every node gets one that `rules` admit, however full it is,
-    /// and whose agent has `driver` and allows all `privileges`.
+    /// Pins the replicas of a daemon to nodes, by index. Every node that matches `rules`, has `driver` and allows all `privileges` gets
+    /// one, regardless of free capacity.
     ///
     /// Replicas keep the nodes they are on, even lost ones. The other nodes, if they take replicas, get the lowest free
     /// indexes in the order of their names.

@@ -3,24 +3,24 @@ use std::collections::BTreeMap;
 use super::id::{ReplicaKey, ServiceId};
 use super::world::World;
 
-/// The reason why a wanted replica must leave its node.
+/// The reason why a desired replica is evicted from its node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum EvictionReason {
     /// The replica breaks a hard rule there. The text says which one and how.
     ViolatesRule(String),
-    /// A replica of this service takes the room, since its priority is higher.
+    /// The replica was preempted by this higher-priority service.
     Preempted(ServiceId),
-    /// The replica was moved so that others find room.
+    /// The replica was moved so that others fit.
     Repacked,
-    /// The replica was moved because the whole placement is better with it elsewhere.
+    /// The replica was moved to improve the overall placement.
     Rebalanced,
 }
 
-/// The reasons why wanted replicas must leave their nodes.
+/// The evicted replicas, with their reasons.
 pub(crate) type Evictions = BTreeMap<ReplicaKey, EvictionReason>;
 
 impl EvictionReason {
-    /// Describes the reason for people.
+    /// Returns a human-readable reason.
     pub(crate) fn describe(&self, world: &World) -> String {
         match self {
             Self::ViolatesRule(reason) => reason.clone(),

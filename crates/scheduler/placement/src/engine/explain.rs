@@ -13,8 +13,7 @@ use crate::{Alternative, Explanation, ScorePart};
 /// The number of alternative nodes that are shown.
 const ALTERNATIVES: usize = 3;
 
-/// Explains the place of a replica in `state`, with the points that each node would get if this replica alone were
-/// placed now. Leaves `state` unchanged.
+/// Explains a replica's assignment, with the score that each node would get if only this replica were placed now. Leaves `state` unchanged.
 pub(crate) fn explain(state: &mut State, key: ReplicaKey) -> Option<Explanation> {
     let group = Arc::clone(state.world.group_of(key)?);
     for rule in &group.hard {

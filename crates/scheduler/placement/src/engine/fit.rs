@@ -9,16 +9,15 @@ use super::improve::apply;
 use super::lower::{Purpose, lower};
 use super::state::State;
 
-/// The number of search steps for each replica and each node, when room is looked for by moving placed replicas.
+/// The repacking budget, in search steps per replica and per node.
 const STEPS: u64 = 100;
 
-/// The largest fleet in which room is looked for in this way. In larger ones, replicas without room have to wait, since
-/// a search would take longer than a decision may.
+/// The largest fleet that is repacked. In larger ones the search would take too long, so replicas that do not fit stay pending.
 const MAX_REPLICAS: usize = 5_000;
 const MAX_NODES: usize = 500;
 
-/// Places replicas that are unplaced only because of where others are, by moving those. Moves as few running replicas
-/// as possible. Returns true if the placement was changed.
+/// Repacks nodes to place replicas that are pending only because of fragmentation, moving as few running replicas as possible. Returns true
+/// if the placement changed.
 pub(super) fn fit(state: &mut State, evictions: &mut Evictions) -> bool {
     let services = state.world.services.iter();
     let replicas: usize = services.map(|service| service.replicas.len()).sum();

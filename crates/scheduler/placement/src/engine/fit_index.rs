@@ -5,13 +5,13 @@ use super::id::NodeId;
 use super::state::State;
 use crate::rules::{Fill, SoftRule};
 
-/// The most ladders that are cached. Beyond that, the least recently used one is dropped.
+/// The capacity of the LRU cache of indexes.
 const CACHED: usize = 64;
 
-/// For each replica size that was asked for: the nodes with room for one more such replica, cheapest first. It gives
-/// the best node for a single replica without a search through all nodes.
+/// For each requested replica size, the nodes that fit one more such replica, cheapest first. This finds the best node for a single replica
+/// without scanning all nodes.
 ///
-/// A ladder is updated when it is asked for, from the nodes that have changed since.
+/// An index is updated lazily, from the nodes that changed since its last use.
 #[derive(Debug, Default)]
 pub(crate) struct FitIndexes {
     orders: HashMap<Fill, FitIndex>,
@@ -23,7 +23,7 @@ pub(crate) struct FitIndexes {
 
 #[derive(Debug, Default)]
 pub(crate) struct FitIndex {
-    /// For each node with room for a replica: what the replica costs there, and the node's rank.
+    /// For each node that fits a replica: the replica's cost there, and the node's rank.
     order: BTreeSet<(i64, u32)>,
     /// Each node's entry in `order`.
     entries: Vec<Option<(i64, u32)>>,
@@ -40,7 +40,7 @@ impl FitIndexes {
         }
     }
 
-    /// Returns the up-to-date ladder for replicas of this size.
+    /// Returns the up-to-date index for replicas of this size.
     pub(crate) fn order(&mut self, state: &State, size: &Fill) -> &FitIndex {
         if self.generation != state.world.generation() {
             self.generation = state.world.generation();

@@ -1,4 +1,4 @@
-//! Gangs: the unplaced replicas of a group are placed all at once, or not at all.
+//! Gang scheduling: the pending replicas of a group are placed all at once, or not at all.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -17,14 +17,14 @@ use crate::Exclusion;
 /// The most domains that are tried, besides that of the best node.
 const DOMAINS: usize = 8;
 
-/// Places all of `indexes` in the room that is free. Returns false, with the state unchanged, if that is not possible.
+/// Places all of `indexes` without preemption. Returns false, with the state unchanged, if they do not all fit.
 pub(super) fn place(state: &mut State, group: &Arc<Group>, indexes: &[ReplicaIndex]) -> bool {
     let is_placed =
         |state: &mut State, rest: Vec<ReplicaIndex>| place_each(state, group, rest).is_empty().then_some(());
     try_domains(state, group, indexes, indexes.len() as u64, is_placed).is_some()
 }
 
-/// Places all of `indexes` by evicting replicas of lower priority, and returns those. Evicts none unless all find room.
+/// Places all of `indexes` by preempting lower-priority replicas, and returns the victims. Preempts nothing unless the whole gang fits.
 pub(super) fn place_with_preemption(state: &mut State, group: &Arc<Group>, indexes: &[ReplicaIndex]) -> Vec<ReplicaKey> {
     let evict = |state: &mut State, rest: Vec<ReplicaIndex>| {
         let left = place_each(state, group, rest);
@@ -38,8 +38,8 @@ pub(super) fn place_with_preemption(state: &mut State, group: &Arc<Group>, index
 
 /// Calls `complete` with the replicas to place until it succeeds, and undoes the attempts that fail.
 ///
-/// A gang that is kept with itself ends up in the domain of its first replica, and the best node for that one may be in a domain
-/// without room for the others. So further attempts begin in the roomiest domains that have room for `min` replicas.
+/// A gang with self-affinity ends up in the domain of its first replica, but that replica's best node may be in a domain too small for the
+/// rest. So later attempts start in the domains with the most free capacity that fit at least `min` replicas.
 fn try_domains<T>(
     state: &mut State,
     group: &Group,
@@ -69,7 +69,7 @@ fn shared_labels<'a>(state: &'a State, group: &'a Group) -> impl Iterator<Item =
     group.demand.rules.affinity.iter().filter(move |rule| rule.service == *own).map(|rule| rule.label.as_str())
 }
 
-/// Returns a node that admits a replica from each of the domains with the most room, the roomiest first.
+/// Returns one feasible node from each of the domains with the most free capacity, largest first.
 fn domains_by_capacity(state: &mut State, group: &Group, min: u64) -> Vec<NodeId> {
     if shared_labels(state, group).next().is_none() || !group.demand.pins.is_empty() {
         return Vec::new();
@@ -79,8 +79,7 @@ fn domains_by_capacity(state: &mut State, group: &Group, min: u64) -> Vec<NodeId
     domains.into_iter().filter(|(room, _)| *room >= min).take(DOMAINS).map(|(_, node)| node).collect()
 }
 
-/// Returns the number of replicas that the free resources of `nodes` suffice for in each domain, with its first node. The roomiest
-/// domain comes first.
+/// Returns the number of replicas that fit on `nodes` in each domain, with the domain's first node, largest first.
 fn domain_capacities(state: &State, group: &Group, nodes: Vec<NodeId>) -> Vec<(u64, NodeId)> {
     let world = &state.world;
     let columns: Vec<_> = shared_labels(state, group).filter_map(|label| world.columns.find(label)).collect();

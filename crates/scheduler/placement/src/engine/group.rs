@@ -23,7 +23,7 @@ pub(crate) struct Group {
     pub(crate) dynamic: u32,
     /// The quota that the replicas count towards.
     pub(crate) quota: Option<QuotaId>,
-    /// The services that must be kept apart from this one.
+    /// The services that have anti-affinity with this one.
     pub(crate) anti_affine_services: Vec<ServiceId>,
     /// The hard rules, in the order in which reasons are reported.
     pub(crate) hard: Vec<Box<dyn HardRule>>,
@@ -67,8 +67,8 @@ impl Group {
         state.world.is_open(node) && self.hard.iter().all(|rule| !rule.is_static() || rule.admits(state, node))
     }
 
-    /// True if only other replicas keep this one from being placed: the quota allows it, and an empty node could hold it.
-    /// False for a gang, because the search for room places replicas one by one.
+    /// True if only other replicas block this one: the quota allows it, and it would fit on an empty node. False for a gang, because
+    /// repacking places replicas one at a time.
     pub(crate) fn is_blocked_by_others(&self, state: &State, index: ReplicaIndex) -> bool {
         let within = |node: &NodeId| self.need.iter().zip(state.world.limits(*node)).all(|(need, limit)| need <= limit);
         let may_be = |node: &NodeId| self.pinned_node(state, index).is_none_or(|pin| pin == *node) && within(node);
@@ -131,12 +131,12 @@ impl Group {
         spanning.into_iter().any(|rule| !rule.admits(state, node))
     }
 
-    /// True if a replica of the group can lose its place because others have left or are missing, and not only because others have arrived.
+    /// True if a replica can be evicted because other replicas left or are missing, not only because others arrived.
     pub(crate) fn depends_on_others(&self) -> bool {
         self.hard.iter().any(|rule| rule.applies_to() == AppliesTo::AllOncePlaced || rule.depends_on_unplaced())
     }
 
-    /// True if a replica that stays on `node` lacks another service that it must be near.
+    /// True if a replica that stays on `node` would violate an affinity rule.
     pub(crate) fn violates_affinity(&self, state: &State, node: NodeId) -> bool {
         self.hard.iter().any(|rule| rule.applies_to() == AppliesTo::AllOncePlaced && !rule.admits(state, node))
     }

@@ -1,6 +1,6 @@
 use icefield_spec::ReplicaIndex;
 
-/// Defines id types: numbers that stand for names while an engine works. They are positions in the state's vectors.
+/// Defines ID types for interned names. They index the state's vectors.
 macro_rules! ids {
     ($($(#[$doc:meta])* $name:ident),* $(,)?) => {$(
         $(#[$doc])*

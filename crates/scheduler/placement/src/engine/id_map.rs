@@ -51,7 +51,7 @@ impl CountMap {
     }
 }
 
-/// A fast hasher for ids. Ids are positions that no outsider can choose, so one multiplication spreads them well enough.
+/// A fast hasher for IDs. They are not attacker-controlled, so one multiplication mixes them well enough.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct IdHasher(u64);
 

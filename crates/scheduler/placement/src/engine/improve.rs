@@ -22,8 +22,7 @@ pub struct Effort<'a> {
     pub seed: u64,
     /// The number of threads.
     pub threads: usize,
-    /// The most changes to consider; `None` to search until `stop` returns true. With a step limit and one thread, the
-    /// result depends only on what the engine was fed.
+    /// The step budget; `None` to search until `stop` returns true. With a step budget and one thread, the search is deterministic.
     pub steps: Option<u64>,
     /// The most replicas that may move; `None` for no limit.
     pub moves: Option<usize>,
@@ -68,7 +67,7 @@ pub struct Improvement {
     /// The changes that lead to the best placement found, ordered by service and index. They include those that
     /// [`Engine::solve`](crate::Engine::solve) would make.
     pub changes: Vec<Change>,
-    /// The replicas that fit nowhere.
+    /// The unschedulable replicas.
     pub unplaced: Vec<Unplaced>,
     /// The cost of the placement that [`Engine::solve`](crate::Engine::solve) leads to.
     pub before: Cost,
@@ -233,7 +232,7 @@ pub(super) fn apply(
     true
 }
 
-/// True if all replicas that must be near a moved service still are.
+/// True if all affinities with the moved services still hold.
 fn preserves_affinity(state: &State, moved: &[(ReplicaKey, Option<NodeId>)]) -> bool {
     let services: BTreeSet<ServiceId> = moved.iter().map(|(key, _)| key.service).collect();
     let dependents = services.iter().flat_map(|service| &state.world.service(*service).mentioned_by);

@@ -13,7 +13,7 @@ use super::state::State;
 use crate::rules::{POINT, step_of};
 use crate::{Objective, Weight};
 
-/// A search problem and the current layout, with the meaning of their numbers.
+/// An optimizer problem and the current layout, with the mapping back to engine IDs.
 pub(crate) struct Lowered {
     pub(crate) problem: Problem,
     pub(crate) layout: Vec<Option<u32>>,
@@ -29,18 +29,18 @@ pub(crate) struct Lowered {
 pub(crate) enum Purpose {
     /// To find a better layout for the placed replicas.
     Improve,
-    /// To find room for unplaced replicas, with as few moves of running ones as possible.
+    /// To fit pending replicas while moving as few running ones as possible.
     Fit,
 }
 
 /// The units to count costs in, in billionths of a point. Costs too large to be summed are counted in a coarser unit.
 const UNITS: [i64; 4] = [1, 1_000, 1_000_000, POINT];
 
-/// The cost of moving a running replica to make room.
+/// The cost of moving a running replica during repacking.
 const DISRUPTION_COST: i64 = 1_000 * POINT;
 
-/// Translates the state into numbers, in an order that depends only on names. Returns `None` if the costs do not fit in
-/// 64 bits even in the coarsest unit.
+/// Lowers the state to an optimizer problem, in an order that depends only on names. Returns `None` if the costs overflow 64 bits even in
+/// the coarsest unit.
 pub(crate) fn lower(state: &State, purpose: Purpose) -> Option<Lowered> {
     UNITS.into_iter().map(|unit| Lowering::new(state, purpose, unit).run()).find(|made| made.problem.check().is_ok())
 }
@@ -380,7 +380,7 @@ impl<'a> Lowering<'a> {
     }
 }
 
-/// Returns the numbers by which the search knows a port: one for each protocol.
+/// Returns the optimizer's exclusive resource keys for a port, one per protocol.
 fn sockets(claim: PortClaim) -> impl Iterator<Item = u32> {
     let tcp = u32::from(claim.number);
     let udp = u32::from(claim.number) + 0x1_0000;

@@ -19,7 +19,7 @@ const QUEUE_THRESHOLD: usize = 2;
 /// The most times that replicas which depend on other services are placed again because those have moved.
 const MAX_ROUNDS: usize = 4;
 
-/// Places the unplaced replicas, group by group. Replicas in the way of higher priorities leave; the reasons are added to `evictions`.
+/// Places the pending replicas group by group, preempting lower priorities where needed. Records the reasons in `evictions`.
 pub(crate) fn place(state: &mut State, evictions: &mut Evictions) {
     let mut dependents: BTreeSet<ServiceId> = state.work_queue.services.clone();
     for _ in 0..MAX_ROUNDS {
@@ -100,7 +100,7 @@ fn place_again(state: &mut State, mut groups: Vec<(Arc<Group>, Vec<ReplicaIndex>
     }
 }
 
-/// Places the replicas `indexes` of `group`. Returns the indexes that found no place.
+/// Places the replicas `indexes` of `group`. Returns the indexes that did not fit.
 fn place_group(state: &mut State, group: &Arc<Group>, indexes: Vec<ReplicaIndex>) -> Vec<ReplicaIndex> {
     match group.demand.rules.gang {
         true if gang::place(state, group, &indexes) => Vec::new(),

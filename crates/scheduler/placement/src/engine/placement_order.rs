@@ -9,8 +9,8 @@ use super::id::ServiceId;
 use super::state::State;
 use crate::Demand;
 
-/// The order in which groups are placed; the fields are compared in order. Higher priorities come first, then services that
-/// others are kept with. Large replicas come before small ones, which can still fill the gaps that the large ones leave.
+/// The sort key for placing groups; fields are compared in order. Higher priorities come first, then affinity targets. Large replicas come
+/// before small ones, which can still fill the gaps.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PlacementOrder {
     priority: Reverse<i32>,
@@ -74,7 +74,7 @@ impl Choices {
     }
 }
 
-/// Returns the highest priority of the services that are kept with `service`, directly or through others.
+/// Returns the highest priority among the services with a direct or transitive affinity to `service`.
 fn dependents_priority(state: &State, service: ServiceId) -> i32 {
     let mut seen = BTreeSet::from([service]);
     let mut open = vec![service];
@@ -91,7 +91,7 @@ fn dependents_priority(state: &State, service: ServiceId) -> i32 {
     priority
 }
 
-/// Returns the length of the longest chain of services that `service` is kept with. Cycles are cut. `known` caches results.
+/// Returns the length of the longest affinity chain from `service`, ignoring cycles. `known` memoizes results.
 fn depth(state: &State, service: ServiceId, known: &mut BTreeMap<ServiceId, usize>) -> usize {
     if let Some(depth) = known.get(&service) {
         return *depth;

@@ -11,10 +11,10 @@ use crate::rules::{ByDomain, Fill, SoftRule};
 /// nodes handle the others.
 const LEVELS: usize = 4;
 
-/// A node's points and rank. More points are better, then the lower rank.
+/// A node's score and rank. The higher score wins, then the lower rank.
 pub(super) type Ranked = (i64, Reverse<u32>);
 
-/// The nodes that could take a replica of one group, best first.
+/// A priority queue of the feasible nodes for one group.
 ///
 /// Placing a replica changes the points of its node and, with a spread over zones, those of all nodes in the zone. So
 /// the nodes are the leaves of a tree with one level for each such label, in which every branch keeps its children in a

@@ -123,7 +123,7 @@ impl Report<'_> {
         // leave in this decision.
         let exists = node.is_some_and(|node| world.node(node).host.is_some());
         match self.evictions.get(&key) {
-            // The replica that took the room may have been moved since, so that others find room.
+            // The preemptor may itself have been moved since, by repacking.
             Some(EvictionReason::Preempted(by)) if !self.has_arrived(*by, node) && exists => {
                 EvictionReason::Repacked.describe(world)
             }

@@ -75,7 +75,7 @@ impl Resources {
         amounts
     }
 
-    /// Formats `amount` for people. The text parses to the same amount or slightly less.
+    /// Formats `amount` for display, rounding down.
     pub(crate) fn at_most(&self, resource: ResourceId, amount: i64) -> String {
         let amount = amount.max(0).unsigned_abs();
         // Zero has no unit, so that it reads the same whether or not the resource is known to be in bytes.
@@ -86,7 +86,7 @@ impl Resources {
         tenths(u128::from(amount) * 10 / unit, name)
     }
 
-    /// Formats `amount` for people. The text parses to the same amount or slightly more.
+    /// Formats `amount` for display, rounding up.
     pub(crate) fn at_least(&self, resource: ResourceId, amount: i64) -> String {
         let amount = amount.max(0).unsigned_abs();
         if !self.bytes[resource.at()] {

@@ -36,7 +36,7 @@ pub(crate) struct Replica {
     pub(super) slot: u32,
 }
 
-/// The place of a replica in the working copy.
+/// A replica's node and ports in the working copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Binding {
     pub(crate) node: NodeId,

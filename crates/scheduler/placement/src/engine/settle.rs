@@ -10,7 +10,7 @@ use super::state::State;
 use crate::rules::{AppliesTo, HardRule, Pin};
 use crate::{Schedulability, Placement};
 
-/// Removes every replica that breaks a hard rule on its node, and adds the reason to `evictions`.
+/// Evicts every replica that violates a hard rule on its node, and records the reason in `evictions`.
 ///
 /// If not all replicas of a node or domain can stay, those with higher priority stay first, then those that need no
 /// restart, then those with the lowest indexes.
@@ -96,8 +96,8 @@ fn reason_to_leave(state: &State, key: ReplicaKey, node: NodeId, counted: bool) 
             return Some(pin.eviction_reason(state, node));
         }
     }
-    // A counted replica is in its own way, so that all rules that count replicas look broken. The true reason is found
-    // once the replica is no longer counted.
+    // A counted replica conflicts with itself, so every counting rule appears violated. The real reason is determined once it is no longer
+    // counted.
     let broken = group.broken_by_staying(state, node)?;
     Some(if counted { String::new() } else { broken.eviction_reason(state, node) })
 }
@@ -159,8 +159,8 @@ fn assign_missing_ports(state: &mut State, current: &Placement, evictions: &mut 
     }
 }
 
-/// Gives replicas that are back on their node the ports that they have there now. They made room for others, or were
-/// tried elsewhere, and would restart for nothing if their ports changed.
+/// Restores the current ports of replicas that ended up back on their own node after a tentative move. A port change would restart them
+/// needlessly.
 pub(crate) fn keep_ports(state: &mut State, current: &Placement) {
     let touched: BTreeSet<ReplicaKey> = state.touched().collect();
     let mut returned: BTreeMap<NodeId, Vec<(ReplicaKey, Binding)>> = BTreeMap::new();
@@ -188,7 +188,7 @@ pub(crate) fn keep_ports(state: &mut State, current: &Placement) {
     }
 }
 
-/// Removes replicas that have lost a service that they must be near, once everything else is placed. Returns true if there were any.
+/// Evicts replicas whose affinity is unsatisfied once everything else is placed. Returns true if there were any.
 pub(crate) fn evict_affinity_violations(
     state: &mut State,
     services: &BTreeSet<ServiceId>,

@@ -2,21 +2,21 @@ use crate::Demand;
 
 /// The replicas of a service that a rule counts.
 ///
-/// While a service has replicas beside its own, as during a blue/green rollout, one of the two kinds is removed in the
-/// end. So each kind is spread without regard to the other. At all other times, all replicas are the service's own.
+/// While a service has a parallel set of replicas, as in a blue/green rollout, only one of the two sets will survive, so each is spread
+/// independently. Otherwise all replicas are in the main set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) enum Side {
     /// All replicas.
     #[default]
     All,
-    /// The service's own replicas, while it has others beside them.
+    /// The main set, while a parallel set exists.
     Own,
-    /// The replicas beside the service's own.
+    /// The parallel set.
     Beside,
 }
 
 impl Side {
-    /// Returns the side that the rules of `demand` count. `has_parallel_set` is true while the service has replicas beside its own.
+    /// Returns the set of replicas that the rules of `demand` count.
     pub(crate) fn of(demand: &Demand, has_parallel_set: bool) -> Self {
         match (has_parallel_set, demand.beside) {
             (false, _) => Self::All,

@@ -18,7 +18,7 @@ use crate::{Assignment, ReplicaId};
 
 /// The engine's working copy of the placement, with the free resources and the counts that follow from it.
 ///
-/// Between decisions it mirrors the real placement. During a decision it records every step, so that the steps can be undone.
+/// Between scheduling passes it mirrors the actual placement. During a pass it keeps an undo log.
 #[derive(Debug)]
 pub(crate) struct State {
     pub(crate) world: World,
@@ -42,7 +42,7 @@ pub(crate) struct State {
     pub(super) cached_fewest: Vec<ServiceId>,
 }
 
-/// A recorded step of a decision.
+/// An entry of the undo log.
 #[derive(Debug)]
 enum Step {
     Put(ReplicaKey),
@@ -147,7 +147,7 @@ impl State {
         seen
     }
 
-    /// Updates the fullness of `node`.
+    /// Recomputes the utilization of `node`.
     pub(super) fn measure(&mut self, node: NodeId) {
         let used = self.free(node).iter().zip(self.world.limits(node)).zip(self.world.scales(node));
         let shares = used.map(|((free, limit), scale)| limit.saturating_sub(*free) as f64 * scale);
@@ -174,7 +174,7 @@ impl State {
         all.into_iter().all(|(free, need)| free.checked_sub(*need).is_some_and(|left| left > i64::MIN / 2))
     }
 
-    /// Starts a decision: from now on, steps are recorded.
+    /// Begins a scheduling pass, and starts the undo log.
     pub(crate) fn begin(&mut self) {
         self.world.refresh();
         self.steps = Some(Vec::new());
@@ -188,7 +188,7 @@ impl State {
         self.steps.iter().flatten().map(key)
     }
 
-    /// Returns the number of steps since [`Self::begin`], to go back to with [`Self::undo_to`].
+    /// Returns a savepoint for [`Self::undo_to`].
     pub(crate) fn mark(&self) -> usize {
         self.steps.as_ref().map_or(0, Vec::len)
     }
@@ -275,7 +275,7 @@ impl State {
         }
     }
 
-    /// Removes a replica from its node and returns its previous place.
+    /// Removes a replica from its node, and returns its previous binding.
     pub(crate) fn unbind(&mut self, key: ReplicaKey) -> Option<Binding> {
         let group = Arc::clone(self.world.group_of(key)?);
         let replica = self.world.services[key.service.at()].replica_mut(key.index)?;
@@ -351,7 +351,7 @@ impl State {
         }
     }
 
-    /// True if a placed replica of `service` lacks another service that it must be near.
+    /// True if any placed replica of `service` violates an affinity rule.
     pub(crate) fn any_violates_affinity(&self, service: ServiceId) -> bool {
         let service = self.world.service(service);
         service.replicas.iter().any(|replica| {

@@ -10,10 +10,10 @@ use super::side::Side;
 pub(crate) struct Tally {
     /// All placed replicas.
     pub(crate) total: u32,
-    /// The replicas that run beside the service's own.
+    /// The number of replicas in the parallel set.
     beside: u32,
     by_node: CountMap,
-    /// The counts of the replicas that run beside the service's own.
+    /// The per-node counts of the parallel set.
     beside_by_node: CountMap,
     /// The counts by domain, one slot for each label and side that a rule counts.
     by_label: Vec<Slot>,

@@ -9,13 +9,13 @@ use super::service::{Service, Binding};
 use super::state::State;
 use crate::{Schedulability, Assignment, Demand, Host, Placement};
 
-/// Updates from outside. Each of them leaves the state as if it had been built from scratch with all current facts.
+/// Incremental updates. Each leaves the state identical to one rebuilt from scratch.
 impl State {
-    /// Updates the facts of a node; `None` if it is gone.
+    /// Updates a node; `None` if it was removed.
     pub(crate) fn set_host(&mut self, name: &Name, host: Option<Arc<Host>>, current: &Placement) {
         let node = self.world.intern_node(name);
         self.grow();
-        // In a storm, tens of thousands of nodes become suspect and ready again. That means nothing to their replicas.
+        // During a mass outage, tens of thousands of nodes flap between suspect and ready, which does not affect their replicas.
         let before = self.world.node(node).host.as_deref();
         if before.zip(host.as_deref()).is_some_and(|(before, after)| differ_only_for_arrivals(before, after)) {
             self.world.set_node(node, host);
@@ -85,7 +85,7 @@ impl State {
         }
     }
 
-    /// Removes a replica. Services that must be near it are put on the agenda, since they may have lost it.
+    /// Removes a replica, and queues the services that have affinity with it for a recheck.
     fn remove_and_recheck(&mut self, key: ReplicaKey) {
         self.unbind(key);
         let Self { world, work_queue, .. } = self;
@@ -147,7 +147,7 @@ impl State {
     }
 }
 
-/// True if two versions of a node keep their replicas, and differ at most in whether they take new ones.
+/// True if both versions of a node keep their replicas, and differ only in whether they are schedulable.
 fn differ_only_for_arrivals(before: &Host, after: &Host) -> bool {
     before.schedulability.max(after.schedulability) <= Schedulability::Draining
         && *before == Host { schedulability: before.schedulability, ..after.clone() }

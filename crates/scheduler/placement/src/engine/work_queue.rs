@@ -2,7 +2,7 @@ use std::collections::BTreeSet;
 
 use super::id::{NodeId, ReplicaKey, ServiceId};
 
-/// The parts of the state that may break a rule or differ from what is wanted.
+/// The dirty parts of the state, which may violate a rule or differ from the desired state.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct WorkQueue {
     /// Nodes on which a rule may be broken.

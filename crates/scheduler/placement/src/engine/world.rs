@@ -11,14 +11,14 @@ use super::resource::{Amounts, Resources};
 use super::service::Service;
 use crate::{Schedulability, Host, Objective, ReplicaId};
 
-/// The nodes, services and quotas, with numbers instead of names. It does not change while an engine decides.
+/// The nodes, services and quotas, with names interned to IDs. Immutable during a scheduling pass.
 #[derive(Debug)]
 pub(crate) struct World {
     pub(crate) resources: Resources,
     pub(crate) nodes: Vec<Node>,
     schedulabilities: Vec<Schedulability>,
     tainted: Vec<bool>,
-    /// The amounts that replicas may use, by node and then by resource.
+    /// The allocatable amounts, by node and then by resource.
     limits: Vec<i64>,
     /// The factor that turns an amount into millionths of the limit, by node and then by resource. 0 if the limit is 0.
     scales: Vec<f64>,
@@ -34,7 +34,7 @@ pub(crate) struct World {
     order: Vec<NodeId>,
     /// The position of each node in `order`; `u32::MAX` if the node does not exist.
     ranks: Vec<u32>,
-    /// The nodes of `order` that take replicas.
+    /// The schedulable nodes of `order`.
     open: Vec<NodeId>,
     /// True if `order` may be outdated.
     unordered: bool,
@@ -58,7 +58,7 @@ pub(crate) struct World {
 #[derive(Debug)]
 pub(crate) struct Limits {
     pub(crate) namespace: Name,
-    /// The namespace whose limits hold instead, for both together.
+    /// The team namespace whose quota this one shares, if any.
     team: Option<Name>,
     pub(crate) replicas: Option<u32>,
     /// The limit of each resource; `None` if there is none.
@@ -234,12 +234,12 @@ impl World {
         self.ranks[node.at()]
     }
 
-    /// Returns the nodes that take replicas, sorted by name.
+    /// Returns the schedulable nodes, sorted by name.
     pub(crate) fn open(&self) -> &[NodeId] {
         &self.open
     }
 
-    /// Returns the node's readiness to take and keep replicas. A node that does not exist is lost.
+    /// Returns the node's schedulability. A node that does not exist counts as lost.
     pub(crate) fn schedulability(&self, node: NodeId) -> Schedulability {
         self.schedulabilities[node.at()]
     }
@@ -252,7 +252,7 @@ impl World {
         &self.nodes[node.at()].name
     }
 
-    /// Returns the amounts that replicas may use of `node`, by resource.
+    /// Returns the allocatable amounts of `node`, by resource.
     pub(crate) fn limits(&self, node: NodeId) -> &[i64] {
         self.part(&self.limits, node)
     }
@@ -302,7 +302,7 @@ impl World {
         self.generation
     }
 
-    /// True if `node` takes replicas.
+    /// True if `node` is schedulable.
     pub(crate) fn is_open(&self, node: NodeId) -> bool {
         self.schedulabilities[node.at()] == Schedulability::Ready
     }

@@ -1,9 +1,9 @@
 use super::{AppliesTo, ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
 use crate::engine::{LabelId, NodeId, ServiceId, State, World};
 
-/// Hard rule: a replica of another service is near, that is, on a node with the same value of a label.
+/// Hard rule: a replica of another service runs in the same topology domain.
 ///
-/// A service that is kept with itself has all its replicas in one domain. A node without the label is near no node, not even itself.
+/// Self-affinity puts all replicas of a service in one domain. A node without the label is in no domain, and never satisfies the rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct AffinityRule {
     service: ServiceId,

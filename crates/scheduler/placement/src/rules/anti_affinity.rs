@@ -1,8 +1,7 @@
 use super::{ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
 use crate::engine::{LabelId, NodeId, ServiceId, State, World};
 
-/// Hard rule: no replica of another service is near, that is, on a node with the same value of a label. It applies to
-/// both services, whichever of them declares it.
+/// Hard rule: no replica of another service runs in the same topology domain. It is symmetric, whichever service declares it.
 #[derive(Debug, Clone)]
 pub(super) struct AntiAffinityRule {
     service: ServiceId,

@@ -1,7 +1,7 @@
 use super::{ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
 use crate::engine::{Group, NodeId, ResourceId, State, World};
 
-/// Hard rule: the replicas of a node together need no more of a resource than the node has, beyond what it keeps in reserve.
+/// Hard rule: the replicas of a node fit within its allocatable resources, that is, its capacity minus its reserve.
 pub(super) struct Capacity {
     resource: ResourceId,
     need: i64,

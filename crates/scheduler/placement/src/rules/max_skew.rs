@@ -3,8 +3,8 @@ use icefield_spec::{Condition, Rules};
 use super::{AppliesTo, ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
 use crate::engine::{LabelId, NodeId, ServiceId, Side, State, World};
 
-/// Hard rule for arriving replicas: no domain gets more than `max` replicas of the service above the domain with the
-/// fewest. Only domains count that have a node which the service may be on. A node without the label takes none.
+/// Hard rule at scheduling time: no domain exceeds the least populated one by more than `max` replicas of the service. Only domains with an
+/// eligible node count. Nodes without the label are excluded.
 #[derive(Debug, Clone)]
 pub(super) struct MaxSkew {
     service: ServiceId,

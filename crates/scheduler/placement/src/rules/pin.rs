@@ -1,7 +1,7 @@
 use super::{ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
 use crate::engine::{NodeId, State, World};
 
-/// Hard rule: a replica that is tied to a node, for instance by its data there, is on no other node.
+/// Hard rule: a replica that is pinned to a node, for example by a local volume, runs nowhere else.
 pub(crate) struct Pin {
     /// The node; `None` if no node of this name was ever known.
     node: Option<NodeId>,

@@ -1,8 +1,7 @@
 use super::{AppliesTo, ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
 use crate::engine::{Group, NodeId, QuotaId, ResourceId, State, World};
 
-/// Hard rule for arriving replicas: the placed replicas of a namespace together need no more than its quota. Replicas
-/// that already run when a quota is lowered go on running.
+/// Hard rule at scheduling time: a namespace's replicas stay within its quota. Lowering a quota does not evict running replicas.
 pub(super) struct Quota {
     quota: QuotaId,
     /// The limited resource; `None` if the number of replicas is limited.

@@ -41,7 +41,7 @@ impl Require {
         IMPLIED_LABELS.contains(&self.label.as_str())
     }
 
-    /// Returns a value of the label as a length of time, if the label is the grade of clocks.
+    /// Returns a label value as a duration, if the label is the clock accuracy grade.
     fn as_clock(&self, value: Option<i64>) -> Option<Nanos> {
         if self.label == CLOCK_LABEL { value.and_then(|nanos| nanos.try_into().ok()).map(Nanos::new) } else { None }
     }

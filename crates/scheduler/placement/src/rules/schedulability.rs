@@ -2,9 +2,8 @@ use super::{AppliesTo, ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode
 use crate::Schedulability;
 use crate::engine::{NodeId, State, World};
 
-/// Hard rule: a node that is lost, draining, cordoned or suspect or has a full disk takes no new replicas. Replicas on
-/// a cordoned or suspect node or one with a full disk stay. On a node that is drained step by step, each stays until it
-/// is asked to leave. On a lost node, only those with [`crate::Demand::survives_loss`] stay.
+/// Hard rule: a node that is lost, draining, cordoned, suspect or under disk pressure is unschedulable. The last three keep their replicas.
+/// A draining node keeps each until it is evicted, and a lost node keeps only those with [`crate::Demand::survives_loss`].
 pub(super) struct SchedulabilityRule {
     rejection: Schedulability,
     applies_to: AppliesTo,

@@ -26,7 +26,7 @@ pub(crate) struct ServiceRules {
     mentioned: Vec<ServiceId>,
 }
 
-/// The limits for spreading the service's own replicas, or those beside them.
+/// The spread constraints of either the main or the parallel set of replicas.
 #[derive(Default)]
 pub(super) struct Spreads {
     pub(super) limits: Vec<SpreadMax>,
@@ -113,7 +113,7 @@ impl ServiceRules {
         id
     }
 
-    /// Adds the `anti_affinity` rules by which other services are kept apart from `service`.
+    /// Adds the `anti_affinity` rules that other services declare against `service`.
     fn add_rules_of_others(&mut self, state: &mut State, service: ServiceId) {
         let name = state.world.service(service).name.clone();
         let mut others = state.world.service(service).mentioned_by.clone();
@@ -147,7 +147,7 @@ impl ServiceRules {
         &self.mentioned
     }
 
-    /// Returns the services that must be kept apart from it, by a rule of either service.
+    /// Returns the services that have anti-affinity with it, declared on either side.
     pub(crate) fn anti_affine_services(&self) -> Vec<ServiceId> {
         self.apart.iter().map(|rule| rule.other()).collect()
     }

@@ -1,4 +1,4 @@
-//! Tests of rules and weights that make no sense: the engine must answer each of them, and soon.
+//! Nonsensical rules and weights, which the engine must handle promptly.
 
 use icefield_placement::{Assignment, Balance, Demand, Host, Weight};
 use icefield_spec::{Affinity, Amount, Bytes, Condition, Cpu, Quota, ReplicaIndex, Spread};

@@ -51,7 +51,7 @@ pub(crate) fn still_fleet() -> impl Strategy<Value = Fleet> {
 /// that only in its next decision.
 pub(crate) fn simple_fleet() -> impl Strategy<Value = Fleet> {
     (still_fleet(), any::<bool>()).prop_map(|(mut fleet, priorities)| {
-        // A service's own rules never make its other revision give way, so both get the same priority.
+        // A service never preempts its own other revision, so both get the same priority.
         for demands in fleet.services.values_mut() {
             let first = demands.first().map_or(0, |demand| demand.priority);
             demands.iter_mut().for_each(|demand| demand.priority = first);

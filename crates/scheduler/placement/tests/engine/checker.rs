@@ -19,7 +19,7 @@ pub(crate) fn demand_of<'a>(fleet: &'a Fleet, replica: &ReplicaId) -> Option<&'a
     fleet.services.get(&replica.service)?.iter().find(|demand| demand.indexes.contains(&replica.index))
 }
 
-/// True if a replica leaves for others of higher priority.
+/// True if a replica is preempted.
 pub(crate) fn is_preempted(change: &Change) -> bool {
     change.reason.starts_with("preempted by ")
 }

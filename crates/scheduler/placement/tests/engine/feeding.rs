@@ -1,4 +1,4 @@
-//! An engine's answers depend only on the facts that it was fed, not on the way in which it was fed.
+//! An engine's results depend only on its current inputs, not on the order of updates.
 
 use icefield_placement::{Engine, ReplicaId};
 use proptest::prelude::*;
@@ -7,7 +7,7 @@ use crate::cases::{Step, fleet, steps};
 use crate::config;
 use crate::fleet::Fleet;
 
-/// Checks that `engine` gives the same answers about `fleet` as a newly created one.
+/// Checks that `engine` gives the same results for `fleet` as a fresh one.
 fn agrees(engine: &mut Engine, fleet: &Fleet) -> Result<(), TestCaseError> {
     let mut fresh = fleet.engine();
     prop_assert_eq!(engine.solve(), fresh.solve());

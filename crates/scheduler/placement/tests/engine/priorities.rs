@@ -1,4 +1,4 @@
-//! Properties of preemption: which replicas give way to which others.
+//! Properties of preemption.
 
 use icefield_spec::ServiceName;
 use proptest::prelude::*;

@@ -18,13 +18,13 @@ fn wanted(fleet: &Fleet) -> BTreeSet<ReplicaId> {
     ids.collect()
 }
 
-/// True if the services have different priorities, so that replicas may have to give way.
+/// True if the services have different priorities, so that preemption is possible.
 fn has_priorities(fleet: &Fleet) -> bool {
     let priorities: BTreeSet<i32> = fleet.services.values().flatten().map(|demand| demand.priority).collect();
     priorities.len() > 1
 }
 
-/// True if any service must be near another one.
+/// True if any service has an affinity rule.
 fn follows(fleet: &Fleet) -> bool {
     fleet.services.values().flatten().any(|demand| !demand.rules.affinity.is_empty())
 }

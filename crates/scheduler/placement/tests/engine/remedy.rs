@@ -1,4 +1,4 @@
-//! Carries out suggested fixes, read as a person would read them.
+//! Applies suggested fixes by parsing their text, as a user would.
 
 mod amount;
 mod limits;

@@ -2,7 +2,7 @@ use icefield_optimizer::{self as search, Improved, Problem, Quality, Rule, Solve
 
 use super::{Effort, pruned};
 
-/// A problem that several solvers work on side by side. None of them is trusted.
+/// Runs several solvers in parallel on one problem, and verifies each result independently.
 pub(super) struct Portfolio<'a> {
     problem: &'a Problem,
     start: &'a [Option<u32>],
@@ -18,7 +18,7 @@ pub(super) struct Entry {
 }
 
 impl<'a> Portfolio<'a> {
-    /// Creates the contest. Returns `None` if the problem or the start is not valid input.
+    /// Returns `None` if the problem or the initial layout is invalid.
     pub(super) fn new(problem: &'a Problem, start: &'a [Option<u32>]) -> Option<Self> {
         Some(Self { problem, start, start_quality: judge(problem, start)? })
     }

@@ -58,7 +58,7 @@ fn reach(fleet: &Fleet, service: &ServiceName, label: &str) -> usize {
     domains.len() + indexes.len() - placed(fleet, service).count()
 }
 
-/// Returns the services that must be kept apart from `service`, with the rule that says so. Either service may declare it.
+/// Returns the services that have anti-affinity with `service`, each with its rule. Either side may declare it.
 fn anti_affinities<'a>(fleet: &'a Fleet, service: &'a ServiceName) -> impl Iterator<Item = (ServiceName, &'a Affinity)> {
     let says = |demand: &&Demand| !demand.indexes.is_empty();
     fleet.services.iter().flat_map(move |(name, demands)| {
