@@ -21,7 +21,7 @@ pub(crate) struct BlockingPermit {
 pub(crate) struct ReadProgress(Arc<AtomicU64>);
 
 impl ReadProgress {
-    /// Records that the client has read another piece.
+    /// Records that the client has read another chunk.
     pub(crate) fn note(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }

@@ -50,7 +50,7 @@ mod tests {
     fn round_trips() {
         let info = CacheInfo { store_dir: "/tmp/store".parse().unwrap(), ..CacheInfo::default() };
         assert_eq!(info.to_string().parse(), Ok(info));
-        // Nix may leave out the other fields.
+        // Nix may omit the other fields.
         let plain: CacheInfo = "StoreDir: /nix/store\n".parse().unwrap();
         assert_eq!((plain.want_mass_query, plain.priority), (false, 50));
     }

@@ -13,10 +13,10 @@ const XZ_MEMORY_LIMIT: u64 = 80 << 20;
 /// size. Data may not compress, and the format itself needs space. Without a limit, some formats could hide any amount
 /// of meaningless data.
 const OVERHEAD: u64 = 1 << 20;
-/// The largest accepted window of Zstandard, as a power of two in bytes.
+/// The maximum accepted window of Zstandard, as a power of two in bytes.
 const ZSTD_WINDOW_LOG_MAX: u32 = 26;
 
-/// The hashes and sizes that were computed from a NAR's file.
+/// The hashes and sizes that were computed from a NAR file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct FileHashes {
     #[serde(with = "as_text")]
@@ -68,7 +68,7 @@ mod as_text {
 pub(crate) struct Checker {
     hasher: Hasher,
     size: u64,
-    /// The largest size that the file may have, in bytes.
+    /// The maximum size that the file may have, in bytes.
     max_size: u64,
     decoder: Decoder,
 }

@@ -2,7 +2,7 @@ use std::convert::Infallible;
 use std::fmt;
 use std::str::FromStr;
 
-/// The compression of a NAR's file.
+/// The compression of a NAR file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Compression {
     /// No compression.
@@ -31,7 +31,7 @@ impl Compression {
         }
     }
 
-    /// Returns the compression that the name of a NAR's file implies, or `None` if this cache does not accept the name.
+    /// Returns the compression that the name of a NAR file implies, or `None` if this cache does not accept the name.
     pub fn of_file(name: &str) -> Option<Self> {
         match name.split_once(".nar")?.1 {
             "" => Some(Self::None),

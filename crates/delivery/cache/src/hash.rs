@@ -11,7 +11,7 @@ use crate::nix32;
 #[derive(Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Hash([u8; 32]);
 
-/// The error for a text that is not a SHA-256 hash.
+/// An error parsing a SHA-256 hash.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid SHA-256 hash {0:?}: expected sha256:BASE32, sha256:HEX or sha256-BASE64")]
 pub struct InvalidHash(pub String);
@@ -46,7 +46,7 @@ impl Hash {
         HEXLOWER_PERMISSIVE.encode(&self.0)
     }
 
-    /// Returns the hash as Nix writes it in file names: 52 letters in Nix's base 32.
+    /// Returns the hash as Nix writes it in file names: 52 characters in Nix's base 32.
     pub fn base32(&self) -> String {
         nix32::encode(&self.0)
     }

@@ -13,7 +13,7 @@ pub struct NarInfo {
     pub store_dir: StoreDir,
     /// The path.
     pub path: StorePath,
-    /// The URL of its NAR's file, relative to the cache.
+    /// The URL of its NAR file, relative to the cache.
     pub url: String,
     /// The compression of that file.
     pub compression: Compression,
@@ -105,7 +105,7 @@ impl NarInfo {
         }
     }
 
-    /// Returns the name of the NAR's file, if it is in `nar/`, where this cache keeps NARs.
+    /// Returns the name of the NAR file, if it is in `nar/`, where this cache keeps NARs.
     pub fn file_name(&self) -> Option<&str> {
         let name = self.url.strip_prefix("nar/")?.split('?').next()?;
         is_file_name(name).then_some(name)
@@ -119,7 +119,7 @@ pub(crate) fn is_file_name(text: &str) -> bool {
         && text.bytes().all(|letter| letter.is_ascii_alphanumeric() || b"-._+".contains(&letter))
 }
 
-/// True if a text is a URL within a cache: relative, on one line, and without `..`.
+/// True if a string is a URL within a cache: relative, on one line, and without `..`.
 fn is_within(url: &str) -> bool {
     (1..=1024).contains(&url.len())
         && url.bytes().all(|letter| letter.is_ascii_graphic())

@@ -1,6 +1,6 @@
 use std::sync::LazyLock;
 
-/// Nix's alphabet. It lacks the letters `e`, `o`, `u` and `t`, so that no words appear.
+/// Nix's alphabet. It lacks the characters `e`, `o`, `u` and `t`, so that no words appear.
 const ALPHABET: &[u8; 32] = b"0123456789abcdfghijklmnpqrsvwxyz";
 
 /// The value of each byte, or 255 for bytes that are not in the alphabet.

@@ -46,7 +46,7 @@ pub enum InvalidKey {
     /// The public half of a secret key does not belong to its private half.
     #[error("secret key {0:?} is corrupt: its public and private parts do not match")]
     KeyMismatch(String),
-    /// The system has no random bytes.
+    /// The system random number generator fails.
     #[error("cannot generate a key: the system random number generator failed")]
     Random,
 }
@@ -119,7 +119,7 @@ impl SecretKey {
     /// Generates a new key.
     ///
     /// # Errors
-    /// The name is invalid, for example because it has spaces or colons, or the system has no random bytes.
+    /// The name is invalid, for example because it has spaces or colons, or the system random number generator fails.
     pub fn generate(name: &str) -> Result<Self, InvalidKey> {
         check_name("secret key", name)?;
         let mut seed = [0; 32];

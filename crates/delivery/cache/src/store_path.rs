@@ -17,7 +17,7 @@ pub struct PathHash([u8; 32]);
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct StorePath(String);
 
-/// The error for a text that is not a store path or not a store directory.
+/// An error parsing a store path or not a store directory.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid store path {0:?}: expected a path like /nix/store/q21fflpvcd8pl7zsyj2437gljcpv3g8m-hello")]
 pub struct InvalidStorePath(pub String);
@@ -115,7 +115,7 @@ impl FromStr for StorePath {
 impl PathHash {
     /// Returns the hash as text.
     pub fn as_str(&self) -> &str {
-        // Never fails, because only letters of Nix's alphabet are accepted.
+        // Never fails, because only characters of Nix's alphabet are accepted.
         std::str::from_utf8(&self.0).unwrap_or_default()
     }
 }

@@ -36,8 +36,8 @@ pub fn public_config(ca_bundle: &str) -> Result<ClientConfig, InvalidCertificate
     Ok(config)
 }
 
-/// Returns a TLS configuration for servers whose certificate does not come from the cluster's CA. Both arguments
-/// are the texts of PEM files.
+/// Returns a TLS configuration for servers whose certificate does not come from the cluster's CA. Both arguments are the strings of PEM
+/// files.
 ///
 /// # Errors
 /// The files cannot be read, or do not belong together.

@@ -52,7 +52,7 @@ pub fn quote(text: &str) -> String {
     literal + "\""
 }
 
-/// Writes a string literal that keeps the lines of a text. It must not be indented.
+/// Writes a string literal that keeps the lines of a string. It must not be indented.
 pub fn block(text: &str) -> String {
     let mut literal = String::from("\"\"\"\\\n");
     let mut characters = text.chars().peekable();

@@ -121,7 +121,7 @@ fn text(
     Ok(())
 }
 
-/// Refuses program names that `env` would misread as an option or a variable. `env` searches the path for programs.
+/// Rejects program names that `env` would misread as an option or a variable. `env` searches the path for programs.
 fn program_name(service: &ServiceName, program: &str) -> Result<(), EmitError> {
     let reason = if program.is_empty() {
         "is empty"

@@ -20,7 +20,7 @@ impl<'a> Emitter<'a> {
     /// not depend on one.
     ///
     /// # Errors
-    /// Fails if the target cannot express a service of the spec or of a plan.
+    /// Fails if the target cannot express a service of the spec or of a node config.
     pub fn new(target: Target, spec: &'a Spec, plans: &'a [NodeConfig], render: Renderer) -> Result<Self, EmitError> {
         let fleet = Fleet::new(spec, plans, render)?;
         for service in fleet.services.values() {
@@ -55,10 +55,10 @@ impl<'a> Emitter<'a> {
         Ok(files)
     }
 
-    /// Returns the files of a node. Its plan must be one of those that the emitter was created with.
+    /// Returns the files of a node. Its node config must be one of those that the emitter was created with.
     ///
     /// # Errors
-    /// Fails if the target cannot express a value of the plan.
+    /// Fails if the target cannot express a value of the node config.
     pub fn node(&self, plan: &NodeConfig) -> Result<Vec<File>, EmitError> {
         self.writer.node(plan, self.schedule.node_setup(&plan.node).as_ref())
     }

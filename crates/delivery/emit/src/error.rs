@@ -105,7 +105,7 @@ pub enum EmitError {
         /// The service's kind.
         kind: &'static str,
     },
-    /// A text refers to a variable that the replica does not have, or has a malformed reference.
+    /// A string refers to a variable that the replica does not have, or has a malformed reference.
     #[error("{place} of service {service}: {source}")]
     Reference {
         /// The service.
@@ -199,7 +199,7 @@ pub enum EmitError {
         /// The number.
         number: String,
     },
-    /// A plan contains a replica, but not the unit of its revision.
+    /// A node config contains a replica, but not the unit of its revision.
     #[error("the config of node {node} has replica {replica} but no unit for its revision; recompile the node config")]
     NoUnit {
         /// The node.
@@ -207,7 +207,7 @@ pub enum EmitError {
         /// The replica.
         replica: ReplicaId,
     },
-    /// A plan refers to a base that the spec does not declare.
+    /// A node config refers to a base that the spec does not declare.
     #[error("node {node} is built from the base {base}, which is not declared")]
     NoBase {
         /// The node.

@@ -7,7 +7,7 @@ use icefield_spec::{Job, ReplicaIndex, Revision, ServiceName, ServiceRef, Spec, 
 
 use crate::{EmitError, File, check};
 
-/// The data about a cluster that all targets need: the spec, and the common parts of its plans.
+/// The data about a cluster that all targets need: the spec, and the common parts of its node configs.
 pub(crate) struct Fleet<'a> {
     pub(crate) spec: &'a Spec,
     pub(crate) render: Renderer,

@@ -12,7 +12,7 @@ pub enum Target {
     Systemd,
 }
 
-/// The error for a text that is not a [`Target`].
+/// An error parsing a [`Target`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnknownTarget(String);
 

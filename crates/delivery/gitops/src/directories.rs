@@ -107,7 +107,7 @@ pub fn remove_tree(directory: &Path) {
 /// Returns 32 random hexadecimal digits.
 ///
 /// # Errors
-/// The system gives no random numbers.
+/// The system random number generator fails.
 pub fn random_hex() -> io::Result<String> {
     Ok(HEXLOWER.encode(&random::<16>()?))
 }

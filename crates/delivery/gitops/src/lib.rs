@@ -18,7 +18,7 @@
 //! No on-disk repository is the source of truth. Each session assembles its own from the cluster's record and a pack cache, so any server
 //! can accept any push, and a crash leaves no stale locks.
 //!
-//! # Words
+//! # Terminology
 //!
 //! - **release**: one applied spec of a team's stack, with its commit.
 //! - **environment**: the namespace of a branch other than `main`. It shares the limits of its team's namespace.

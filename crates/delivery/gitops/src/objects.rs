@@ -94,8 +94,8 @@ impl Objects {
     }
 }
 
-/// Renames the directory of a pack to `cached`. The cache is trusted, so the files are flushed first: after a power cut,
-/// they are complete or absent.
+/// Renames the directory of a pack to `cached`. The cache is trusted, so the files are flushed first: after a power failure, they are
+/// complete or absent.
 pub(crate) fn move_into_cache(directory: &Path, cached: &Path) -> io::Result<()> {
     for file in fs::read_dir(directory)? {
         File::open(file?.path())?.sync_all()?;

@@ -103,7 +103,7 @@ pub fn flake_machine(name: &Name, configuration: &str, policy: &PushPolicy) -> S
     )
 }
 
-/// Returns a text as a literal of Starlark.
+/// Returns a string as a literal of Starlark.
 fn quote(text: &str) -> String {
     let plain: String = text.chars().map(|character| if character.is_control() { ' ' } else { character }).collect();
     format!("\"{}\"", plain.replace('\\', "\\\\").replace('"', "\\\""))

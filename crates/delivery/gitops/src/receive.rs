@@ -79,10 +79,10 @@ pub trait Deployer {
     /// Returns the user's storage quota.
     ///
     /// # Errors
-    /// The cluster does not answer.
+    /// The cluster is unreachable.
     fn storage(&self) -> Result<Bytes, PushError>;
 
-    /// Sends a package in [`Session::packages`] to a majority of the servers.
+    /// Sends a package in [`Session::packages`] to a quorum of servers.
     ///
     /// # Errors
     /// The upload fails.
@@ -103,7 +103,7 @@ pub fn serve_git(session: &Session, request: &GitRequest, deployer: &dyn Deploye
     });
     answered.unwrap_or_else(|error| {
         let head = if request.phase == GitPhase::Advertise { service_line(request) } else { Vec::new() };
-        // The client may be gone.
+        // The client may have disconnected.
         let _ = write(&[head, packet(format!("ERR {}", Line::from(error.to_string()).as_str()))].concat());
         1
     })

@@ -23,7 +23,7 @@ const REPACK_THRESHOLD: usize = 32;
 /// The maximum number of shallow commits in a repository.
 const MAX_SHALLOW_COMMITS: usize = 1_000;
 
-/// Sends a package of the session to a majority of the servers.
+/// Sends a package of the session to a quorum of servers.
 pub(crate) type SendPackage<'a> = &'a dyn Fn(&StorePath) -> Result<(), PushError>;
 
 /// Returns the stack of a branch: the production stack for `main`, and `shop@feature-x` for `feature/X`.
@@ -52,7 +52,7 @@ impl<'a> LockedRepository<'a> {
     /// Acquires the repository lock. Calls `on_wait` with the number of pushes ahead whenever it changes.
     ///
     /// # Errors
-    /// The cluster refuses, or the session is stopped meanwhile.
+    /// The cluster rejects, or the session is stopped meanwhile.
     pub fn enter(session: &'a Session, name: &RepositoryName, on_wait: impl Fn(usize)) -> Result<Self, PushError> {
         // Use 53 bits, because some JSON parsers cannot represent larger integers.
         let turn = u64::from_le_bytes(random()?) >> 11;

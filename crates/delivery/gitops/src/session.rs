@@ -146,7 +146,7 @@ pub struct Session {
     pub ticket: Ticket,
     /// The connections to the cluster.
     pub connections: Connections,
-    /// A client with the user's rights.
+    /// A client with the user's permissions.
     pub client: Client,
     /// The endpoint's directories.
     pub directories: Directories,

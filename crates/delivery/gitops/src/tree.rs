@@ -13,7 +13,7 @@ use icefield_api::CommitId;
 use crate::git::run;
 use crate::{Git, PushError};
 
-/// The most files and directories.
+/// The maximum number of files and directories.
 const MAX_ENTRIES: u64 = 200_000;
 /// The maximum total size of all files, in bytes.
 const MAX_TOTAL_SIZE: u64 = 1 << 30;
@@ -24,7 +24,7 @@ const MAX_DEPTH: usize = 64;
 /// Linux's limits on the symlinks followed in one path, and on the length of a target.
 const MAX_SYMLINK_HOPS: usize = 40;
 const MAX_TARGET_LEN: u64 = 1_024;
-/// The most links.
+/// The maximum number of links.
 const MAX_SYMLINKS: usize = 10_000;
 
 /// Rejects a commit that is unsafe to check out on a server.

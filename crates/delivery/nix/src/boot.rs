@@ -3,7 +3,7 @@ use std::path::Path;
 
 use icefield_spec::BootSettings;
 
-/// Reads the settings of the NixOS system in the directory `system`, which must be trusted. Those that it lacks are left out.
+/// Reads the settings of the NixOS system in the directory `system`, which must be trusted. Those that it lacks are omitted.
 pub fn boot_settings(system: &Path) -> BootSettings {
     let mut settings = BootSettings::default();
     for link in ["kernel", "initrd", "kernel-modules"] {

@@ -31,9 +31,9 @@ const STDERR_TAIL_LINES: usize = 25;
 const MAX_LINE: u64 = 64 << 10;
 /// The maximum size of stdout, in bytes.
 const MAX_STDOUT: u64 = 64 << 20;
-/// The most bytes in a log.
+/// The maximum size in bytes of a log.
 const MAX_LOG: u64 = 128 << 20;
-/// The interval for checking whether the program must be stopped.
+/// The interval for checking whether the process must be stopped.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The grace period after SIGTERM.
 const STOP_GRACE: Duration = Duration::from_secs(3);
@@ -59,19 +59,19 @@ impl<'a> Call<'a> {
         self
     }
 
-    /// Appends everything from standard error to a file.
+    /// Appends everything from stderr to a file.
     pub(crate) fn log(mut self, log: impl Into<PathBuf>) -> Self {
         self.log = Some(log.into());
         self
     }
 
-    /// Passes each line from standard error to `on_line`.
+    /// Passes each line from stderr to `on_line`.
     pub(crate) const fn on_line(mut self, on_line: &'a (dyn Fn(&str) + Sync)) -> Self {
         self.on_line = Some(on_line);
         self
     }
 
-    /// Stops the program when `stop` is set.
+    /// Stops the process when `stop` is set.
     pub(crate) const fn stop(mut self, stop: &'a AtomicBool) -> Self {
         self.stop = Some(stop);
         self
@@ -177,11 +177,11 @@ enum Outcome {
     OutOfMemory(Bytes),
 }
 
-/// A piece of a program's output.
+/// A piece of a process's output.
 enum Output {
-    /// A line of standard error.
+    /// A line of stderr.
     Line(String),
-    /// All of standard output.
+    /// All of stdout.
     Stdout(String),
     /// Stdout exceeded [`MAX_STDOUT`].
     OutputTooLarge,
@@ -232,7 +232,7 @@ impl StderrLog {
 
     fn add(&mut self, line: String) {
         self.logged += line.len() as u64 + 1;
-        // A full disk must not stop the program. The last lines are shown in any case.
+        // A full disk must not stop the process. The last lines are shown in any case.
         if let Some(mut full) = self.log.take_if(|_| self.logged > MAX_LOG) {
             let _ = writeln!(full, "Log truncated at {}.", Bytes::new(MAX_LOG));
         } else if let Some(file) = &mut self.log {

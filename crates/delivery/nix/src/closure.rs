@@ -28,8 +28,8 @@ impl Closure {
         self.paths.values().map(|path| path.size).fold(0, u64::saturating_add)
     }
 
-    /// Parses the response of `nix path-info --json`: a list of paths (until Nix 2.18), or a map by path. Leaves out
-    /// paths that the store does not have.
+    /// Parses the response of `nix path-info --json`: a list of paths (until Nix 2.18), or a map by path. Omits paths that the store does
+    /// not have.
     pub(crate) fn parse(response: &str) -> Option<Self> {
         let value: Value = serde_json::from_str(response).ok()?;
         let mut paths = BTreeMap::new();

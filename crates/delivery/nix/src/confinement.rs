@@ -203,7 +203,7 @@ pub(crate) fn with_repositories(directories: &[PathBuf]) -> Vec<PathBuf> {
     directories.iter().flat_map(|directory| repository(directory, &home)).chain(directories.iter().cloned()).collect()
 }
 
-/// Returns the directories of the repository that has `directory`; none unless that is below the user's home, or beside it.
+/// Returns the directories of the repository that has `directory`; none unless that is below the user's home, or alongside it.
 fn repository(directory: &Path, home: &Path) -> Vec<PathBuf> {
     let candidates = directory.ancestors().take_while(|directory| !home.starts_with(directory));
     let mut repositories = candidates.filter(|directory| directory.join(".git").exists());

@@ -164,7 +164,7 @@ fn local_sources(locked: &Value) -> Result<Vec<PathBuf>, PathBuf> {
     Ok(undecoded.into_iter().chain([PathBuf::from(&*decoded)]).collect())
 }
 
-/// Returns the paths, and for each symbolic link also its target, because Nix checks both.
+/// Returns the paths, and for each symlink also its target, because Nix checks both.
 fn with_targets<'a>(paths: impl Iterator<Item = &'a Path>) -> impl Iterator<Item = PathBuf> {
     paths.flat_map(|path| {
         let target = std::fs::canonicalize(path).ok().filter(|target| target != path);

@@ -14,8 +14,8 @@ const FETCHERS: [&str; 7] =
 /// The types of trees whose `rev` is a commit that Nix checks. For other types it is only a remark.
 const REPOSITORIES: [&str; 4] = ["git", "github", "gitlab", "sourcehut"];
 
-/// Returns the first fetcher in the expression `root` that may give another result next time. Each call is judged by its
-/// own arguments. A fetcher whose arguments are not written out beside it counts as unpinned.
+/// Returns the first fetcher in the expression `root` that may give another result next time. Each call is judged by its own arguments. A
+/// fetcher whose arguments are not written out alongside it counts as unpinned.
 pub(crate) fn unpinned(root: &SyntaxNode) -> Option<String> {
     let tokens = root.descendants_with_tokens().filter_map(NodeOrToken::into_token);
     let mut fetchers = tokens.filter(|token| token.kind() == TOKEN_IDENT && FETCHERS.contains(&token.text()));

@@ -14,7 +14,7 @@ pub struct Scope {
     pub nixpkgs: Option<String>,
     /// The revisions of remote flakes. Others are resolved, and returned in [`crate::Targets::lock`].
     pub lock: LockFile,
-    /// The program `icefield` for bases and images.
+    /// The `icefield` binary for bases and images.
     pub program: PathBuf,
     /// Nix's search path (`NIX_PATH`), if there is one.
     pub search_path: Option<String>,
@@ -36,8 +36,7 @@ impl Scope {
         self.nixpkgs.as_deref().unwrap_or(Self::DEFAULT_NIXPKGS)
     }
 
-    /// Returns the paths of this machine that expressions may read: the declaration's directory, and the nixpkgs that the
-    /// user has named.
+    /// Returns the paths of this machine that expressions may read: the project directory, and the nixpkgs that the user has named.
     pub(crate) fn readable(&self) -> Vec<PathBuf> {
         let nixpkgs = match Reference::parse(self.nixpkgs(), &self.directory) {
             Reference::Local { path, .. } => Some(path),

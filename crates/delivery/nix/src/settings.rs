@@ -3,11 +3,11 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The most files that are read. A file may include itself.
+/// The maximum number of files that are read. A file may include itself.
 const MAX_FILES: usize = 32;
 
 /// Returns the settings in `files` and in those that they include, as the value of `NIX_CONFIG`. As in `NIX_USER_CONF_FILES`, the first
-/// file takes precedence. Files that cannot be read are left out.
+/// file takes precedence. Files that cannot be read are omitted.
 pub(crate) fn joined(files: &[PathBuf]) -> String {
     let mut text = String::new();
     let mut files_left = MAX_FILES;

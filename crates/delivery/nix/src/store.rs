@@ -155,7 +155,7 @@ impl Nix {
     /// Copies the closures of `paths` to another store: `https://cache.example`, `file:///srv/cache`, `ssh-ng://node`.
     ///
     /// # Errors
-    /// Fails if the other store cannot be reached or refuses the paths.
+    /// Fails if the other store cannot be reached or rejects the paths.
     pub fn copy_to(&self, paths: &[StorePath], store: &str) -> Result<(), NixError> {
         let mut command = self.command(["copy", "--to", store]);
         command.args(paths.iter().map(StorePath::as_str));

@@ -188,7 +188,7 @@ struct Collector<'a, 'w> {
 }
 
 impl Collector<'_, '_> {
-    /// Adds what `modules` refer to to the inputs, and returns the files that belong beside them in `destination`.
+    /// Adds what `modules` refer to to the inputs, and returns the files that belong alongside them in `destination`.
     fn modules(
         &self,
         what: &str,

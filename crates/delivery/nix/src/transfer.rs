@@ -13,7 +13,7 @@ use serde::Deserialize;
 use crate::call::Call;
 use crate::{Nix, NixError};
 
-/// The largest narinfo that is read, in bytes.
+/// The maximum narinfo that is read, in bytes.
 const MAX_NARINFO_SIZE: u64 = 1 << 20;
 
 impl Nix {
@@ -72,7 +72,7 @@ impl Nix {
     /// Imports the output of [`Self::export_unchanged`]. These paths cannot be verified, so an operator must have built them.
     ///
     /// # Errors
-    /// A path is missing or damaged.
+    /// A path is missing or corrupt.
     pub fn import_unchecked(&self, paths: &[StorePath], from: &Path) -> Result<(), NixError> {
         check_cache(from).map_err(NixError::file("read", from))?;
         let mut command = self.command(["copy", "--no-check-sigs", "--from", &self.cache_url(from)]);
@@ -85,7 +85,7 @@ impl Nix {
     }
 }
 
-/// Refuses a cache that would make Nix read anything but the plain files in it, or unpack them.
+/// Rejects a cache that would make Nix read anything but the plain files in it, or unpack them.
 fn check_cache(directory: &Path) -> std::io::Result<()> {
     let refused =
         |path: &Path| std::io::Error::other(format!("unexpected file {} in the binary cache", path.display()));

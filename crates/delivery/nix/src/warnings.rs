@@ -5,7 +5,7 @@ const PREFIXES: [&str; 3] = ["evaluation warning: ", "trace: evaluation warning:
 
 const MAX_LINES: usize = 200;
 
-/// Collects the warnings of expressions from the standard error of Nix.
+/// Collects the warnings of expressions from the stderr of Nix.
 #[derive(Debug, Default)]
 pub(crate) struct Warnings(Mutex<Collected>);
 

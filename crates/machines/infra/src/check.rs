@@ -11,7 +11,7 @@ use crate::reference::{has_damaged_reference, references, references_in, texts};
 use crate::terraform::{EACH, GROUP_SIZE, STATE_SIZE, fixed_port};
 use crate::{Address, Backend, Cloud, Infrastructure, Reference, Role, Settings, Target};
 
-/// The most bytes of settings in all files together.
+/// The maximum size in bytes of settings in all files together.
 const MAX_BYTES: usize = 128 << 20;
 
 /// Identifies an item of the [`Infrastructure`].
@@ -313,7 +313,7 @@ fn has_credential(key: &str, value: &Value, is_login: bool) -> bool {
     }
 }
 
-/// Returns true if a text is a URL with a password.
+/// Returns true if a string is a URL with a password.
 fn has_password(text: &str) -> bool {
     let authority = text.split_once("://").and_then(|(_, rest)| rest.split(['/', ' ', '\n']).next());
     authority

@@ -20,7 +20,7 @@ pub struct CloudMachine {
     pub settings: Settings,
 }
 
-/// A cloud or a hypervisor. Texts may hold references.
+/// A cloud or a hypervisor. Strings may hold references.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(missing_docs, reason = "the fields are the parameters of the language's functions, which describe them")]
 pub enum Cloud {

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Address, CloudMachine, KubernetesPool, KubernetesRole, Wsl};
 
-/// The arguments of a resource or a provider. Their texts may hold [references](crate::Reference).
+/// The arguments of a resource or a provider. Their strings may hold [references](crate::Reference).
 pub type Settings = serde_json::Map<String, serde_json::Value>;
 
 /// Everything that a file declares and that is not part of its spec.

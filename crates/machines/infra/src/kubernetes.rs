@@ -52,7 +52,7 @@ pub struct WorkerCredentials {
 /// The settings of a control plane.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ControlPlane {
-    /// The address at which workers and people reach it.
+    /// The address at which workers and users reach it.
     pub endpoint: Endpoint,
     /// The pod CIDR.
     pub pods: String,
@@ -103,7 +103,7 @@ impl KubernetesPool {
         }
     }
 
-    /// Returns the NixOS modules that its image has beside its base.
+    /// Returns the NixOS modules that its image has alongside its base.
     pub fn modules(&self) -> Vec<NixModule> {
         let module = |name: &str, text: String| NixModule { name: name.into(), text, path: None };
         let mut modules = vec![module("kubernetes-node.nix", include_str!("kubernetes-node.nix").into())];

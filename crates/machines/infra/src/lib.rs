@@ -1,4 +1,4 @@
-//! The infrastructure that a file declares beside its spec: clouds, Kubernetes machines and Windows machines.
+//! The infrastructure that a file declares alongside its spec: clouds, Kubernetes machines and Windows machines.
 //!
 //! It stays on the operator's workstation, so servers need no cloud credentials. This crate does no I/O: it validates the configuration and
 //! generates files. `icefield-provision` runs the tools.
@@ -6,7 +6,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | `config` | the types that the language fills in |
-//! | `reference` | references within the texts of settings |
+//! | `reference` | references within the strings of settings |
 //! | `cloud` | the resources that make one machine, for each cloud |
 //! | `catalog` | the resource types of providers, and the machine types of clouds |
 //! | `check`, `graph` | errors, and the dependencies between resources |
@@ -14,14 +14,14 @@
 //! | `kubernetes` | pools of Kubernetes machines, and their NixOS modules |
 //! | `wsl` | the files for Windows machines |
 //!
-//! # Words
+//! # Terminology
 //!
-//! - **infrastructure**: what a file declares beside its spec: resources of clouds, Kubernetes machines, Windows machines, switches and
+//! - **infrastructure**: what a file declares alongside its spec: resources of clouds, Kubernetes machines, Windows machines, switches and
 //!   flows.
 //!
 //! # Invariants, also of `icefield-provision`
 //!
-//! - The infrastructure stays on the operator's computer. Servers get neither it nor a cloud's credentials.
+//! - The infrastructure stays on the operator's workstation. Servers get neither it nor a cloud's credentials.
 //! - A machine's resource and state follow from its number alone, so a new count touches no other machine.
 //! - No plan of Terraform is applied that destroys a machine which still serves, or more than was shown (`machine/cloud/steps.rs`).
 

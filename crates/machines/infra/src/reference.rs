@@ -56,7 +56,7 @@ pub enum Target {
     EachMachine(Name),
     /// The list of a pool's machines.
     AllMachines(Name),
-    /// A secret on the operator's computer.
+    /// A secret on the operator's workstation.
     Secret(Name),
     /// The number of a service's fixed port.
     Port(ServiceName, Name),
@@ -89,7 +89,7 @@ impl Reference {
             .then(|| Self { target: self.target.clone(), path: format!("{}{step}", self.path) })
     }
 
-    /// Reads a text that is exactly one reference.
+    /// Reads a string that is exactly one reference.
     pub fn parse(text: &str) -> Option<Self> {
         let inner = text.strip_prefix(OPEN)?.strip_suffix(CLOSE)?;
         let (target, path) = match inner.split_once(':').filter(|(kind, _)| Address::is_identifier(kind)) {
@@ -144,7 +144,7 @@ fn is_of_identifier(letter: char) -> bool {
     letter.is_ascii_alphanumeric() || "_-".contains(letter)
 }
 
-/// Splits a text after its first identifier.
+/// Splits a string after its first identifier.
 fn word(text: &str) -> (&str, &str) {
     text.split_at(text.find(|letter| !is_of_identifier(letter)).unwrap_or(text.len()))
 }
@@ -170,14 +170,14 @@ fn is_path(mut path: &str) -> bool {
     true
 }
 
-/// A part of a text.
+/// A part of a string.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Segment<'a> {
     Text(&'a str),
     Reference(Reference),
 }
 
-/// Splits a text into plain parts and references.
+/// Splits a string into plain parts and references.
 pub(crate) fn segments(text: &str) -> Vec<Segment<'_>> {
     let mut found = Vec::new();
     let mut plain_from = 0;
@@ -198,7 +198,7 @@ pub(crate) fn segments(text: &str) -> Vec<Segment<'_>> {
     found
 }
 
-/// Returns the references in a text.
+/// Returns the references in a string.
 pub(crate) fn references_in(text: &str) -> impl Iterator<Item = Reference> {
     segments(text).into_iter().filter_map(|piece| match piece {
         Segment::Reference(reference) => Some(reference),
@@ -206,17 +206,17 @@ pub(crate) fn references_in(text: &str) -> impl Iterator<Item = Reference> {
     })
 }
 
-/// Returns true if a text has the remains of a reference that was cut or changed.
+/// Returns true if a string has the remains of a reference that was cut or changed.
 pub(crate) fn has_damaged_reference(text: &str) -> bool {
     segments(text).iter().any(|piece| matches!(piece, Segment::Text(plain) if plain.contains([OPEN, CLOSE])))
 }
 
-/// Returns the first reference in a text.
+/// Returns the first reference in a string.
 pub fn find_reference(text: &str) -> Option<Reference> {
     text.contains(OPEN).then(|| references_in(text).next()).flatten()
 }
 
-/// Returns all texts in a value, with the keys of its objects.
+/// Returns all strings in a value, with the keys of its objects.
 pub(crate) fn texts(value: &Value) -> Vec<&str> {
     match value {
         Value::String(text) => vec![text],

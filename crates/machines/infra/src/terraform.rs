@@ -17,9 +17,9 @@ use crate::graph::{Block, Graph};
 use crate::reference::{Segment, map_texts, segments};
 use crate::{Address, Backend, Infrastructure, NamedFile, Reference, Role, Target};
 
-/// The most instances of one resource.
+/// The maximum number of instances of one resource.
 pub(crate) const GROUP_SIZE: u32 = 50;
-/// The most machines of a pool in one state.
+/// The maximum number of machines of a pool in one state.
 pub(crate) const STATE_SIZE: u32 = 500;
 /// The name prefix of user-defined per-machine resources.
 pub(crate) const EACH: &str = "each";
@@ -63,7 +63,7 @@ pub struct MachineAddress {
     pub pool: Name,
     /// Its role.
     pub role: Role,
-    /// False for a further resource that Icefield makes for the machine, such as its network interface.
+    /// False for a further resource that Icefield creates for the machine, such as its network interface.
     pub is_machine: bool,
 }
 
@@ -119,7 +119,7 @@ impl<'a> Layout<'a> {
         self.write(&self.states()[0], Machines::Declared).1
     }
 
-    /// Returns the addresses of a machine, and of the further resources that Icefield makes for it.
+    /// Returns the addresses of a machine, and of the further resources that Icefield creates for it.
     pub fn addresses(&self, pool: &Name, node: &Name) -> Vec<String> {
         let number: u32 = node.as_str().rsplit('-').next().and_then(|number| number.parse().ok()).unwrap_or(1);
         let parts = self.graph.blocks.iter().filter(|(_, block)| block.is_part && block.pool.as_ref() == Some(pool));
@@ -284,7 +284,7 @@ impl<'a> StateWriter<'a> {
         map_texts(value, &mut |text| self.text(text))
     }
 
-    /// Returns a text as a template of Terraform.
+    /// Returns a string as a template of Terraform.
     fn text(&mut self, text: &str) -> String {
         let mut template = String::new();
         for piece in segments(text) {
@@ -306,7 +306,7 @@ impl<'a> StateWriter<'a> {
     fn expression(&mut self, reference: &Reference) -> String {
         let layout = self.layout;
         let path = reference.path.as_str();
-        // Seeds exist only for the machines that are about to be made.
+        // Seeds exist only for the machines that are about to be created.
         let seed = |read| format!("sensitive(try({read}(\"${{var.seeds}}/${{each.key}}/user-data\"), \"\"))");
         let of_main = match &reference.target {
             Target::Secret(name) => {

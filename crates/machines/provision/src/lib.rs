@@ -4,17 +4,17 @@
 //!
 //! | module | runs on | purpose |
 //! |---|---|---|
-//! | [`image`] | the operator's computer | the formats of images, and images made of any root file system |
-//! | [`seed`] | the operator's computer | seeds, their forms for cloud-init and systemd, and a server for them |
+//! | [`image`] | the operator's workstation | the formats of images, and images made of any root file system |
+//! | [`seed`] | the operator's workstation | seeds, their forms for cloud-init and systemd, and a server for them |
 //! | [`boot`] | each machine | finds the seed, sets the machine up by it, and joins the cluster |
-//! | [`local`] | the operator's computer | virtual machines in QEMU, and their network |
-//! | [`install`] | the operator's computer | installs and upgrades the program on an ordinary Linux, here or by SSH |
-//! | [`terraform`] | the operator's computer | runs OpenTofu or Terraform, and reads its plans |
-//! | [`kubernetes`] | the operator's computer | the CA of a declared Kubernetes cluster, and its nodes |
+//! | [`local`] | the operator's workstation | virtual machines in QEMU, and their network |
+//! | [`install`] | the operator's workstation | installs and upgrades the program on an ordinary Linux, here or by SSH |
+//! | [`terraform`] | the operator's workstation | runs OpenTofu or Terraform, and reads its plans |
+//! | [`kubernetes`] | the operator's workstation | the CA of a declared Kubernetes cluster, and its nodes |
 //!
 //! NixOS images are built by `icefield-nix`. This crate knows nothing of Nix, of the servers' state, or of what an agent does.
 //!
-//! # Words
+//! # Terminology
 //!
 //! - **seed**: what makes a machine with a pool's image one particular node: name, address, host key and join token.
 //! - **image**: the file system of a container, whose layers the cluster stores as packages; also the disk that all machines of a pool

@@ -9,7 +9,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use icefield_spec::Timestamp;
 
-/// The most bytes that are read of a program's output.
+/// The maximum number of bytes that are read of a program's output.
 const OUTPUT: u64 = 16 << 10;
 
 /// Adds the failed action to an error.

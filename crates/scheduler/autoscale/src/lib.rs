@@ -7,7 +7,7 @@
 //!  Reading ──Meter──▶ need ──Scaler──▶ number of replicas
 //!                      │        ▲
 //!                      ▼        │
-//!                    Trace ──▶ Lessons: the rule that did best in a `replay`, and the `Profile` of a day
+//!                    Trace ──▶ LearnedPolicy: the rule that did best in a `replay`, and the `Profile` of a day
 //! ```
 //!
 //! All load is counted as *need*: the number of replicas with which each would be exactly at its target. So the rules know nothing of
@@ -16,7 +16,7 @@
 //! No learned policy can override the guardrails of [`Scaler`]: the min and max bounds, the scale-up rate limit, and that forecasts only
 //! ever add replicas.
 //!
-//! # Words
+//! # Terminology
 //!
 //! - **need**: the load of a service, expressed as the replica count at which each replica would be at its target.
 //! - **size**: the CPU and memory of a replica. With `auto()`, a service has a desired size, which each replica is granted once capacity is

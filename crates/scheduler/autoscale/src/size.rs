@@ -20,9 +20,9 @@ const MEMORY_MARGINS: [f32; 2] = [1.2, 1.5];
 const NEAR_LIMIT_MARGIN: f32 = 1.375;
 /// The last 1/N of a day counts as recent usage.
 const RECENT_PARTS: usize = 24;
-/// The least CPU of a replica, in cores.
+/// The minimum CPU of a replica, in cores.
 const MIN_CPU: f32 = 0.01;
-/// The least memory of a replica. Its start is rarely measured, and needs some too.
+/// The minimum memory of a replica. Its start is rarely measured, and needs some too.
 const MIN_MEMORY: Bytes = Bytes::new(32 << 20);
 
 /// A day of aligned CPU samples for one replica of each service, in cores; NaN for missing samples.
@@ -64,7 +64,7 @@ impl FleetDay<'_> {
         means.into_iter().zip(extras).map(share).collect()
     }
 
-    /// Returns the use of each node in each interval, beside the `shares` of its replicas, which are those of an earlier day.
+    /// Returns the use of each node in each interval, alongside the `shares` of its replicas, which are those of an earlier day.
     pub fn fullness(self, nodes: &[Vec<usize>], shares: &[Option<f32>]) -> Vec<Utilization> {
         let of_node = |node: &Vec<usize>| {
             let known = || node.iter().filter_map(|service| Some((&self.0[*service], shares[*service]?)));

@@ -12,7 +12,7 @@ use icefield_optimizer::{Problem, Quality, Random, State};
 use crate::Qubo;
 use crate::neighbourhood::{Neighbourhood, relocate};
 
-/// The penalty for one breach of a rule, and the reward for placing a replica, in typical costs of a move.
+/// The penalty for one violation of a rule, and the reward for placing a replica, in typical costs of a move.
 const VIOLATION_PENALTY: f64 = 3.0;
 
 /// The weights of the penalties, in typical costs of a move.
@@ -20,7 +20,7 @@ const VIOLATION_PENALTY: f64 = 3.0;
 pub(crate) struct Penalties {
     /// The penalty for assigning a replica to no node or to two.
     pub(crate) one_hot: f64,
-    /// The penalty for a load that is off by the node's room plus a typical replica.
+    /// The penalty for a load that is off by the node's capacity plus a typical replica.
     pub(crate) load: f64,
 }
 
@@ -37,7 +37,7 @@ impl Penalties {
 struct Effect {
     /// The change in cost. Differences are taken in integers, since a cost can be too large for the precision of `f64`.
     amount: i128,
-    /// The change in the number of breaches and of unplaced replicas.
+    /// The change in the number of violations and of unplaced replicas.
     violations: i128,
 }
 
@@ -160,7 +160,7 @@ fn add_load(qubo: &mut Qubo, loads: &[Load], weight: f64) {
     let free_share = loads.iter().map(|load| load.free).sum::<f64>() / capacity.max(1.0);
     for load in loads {
         let all: f64 = load.amounts.iter().map(|(_, amount)| amount).sum();
-        // The square punishes packing, so it is left out where no setting can exceed the capacity.
+        // The square punishes packing, so it is omitted where no setting can exceed the capacity.
         if load.amounts.is_empty() || all <= load.present + load.free {
             continue;
         }

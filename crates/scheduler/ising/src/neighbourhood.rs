@@ -5,9 +5,9 @@ use icefield_optimizer::{Problem, Random, State};
 /// The limits of a neighbourhood.
 #[derive(Debug, Clone, Copy)]
 pub struct Extent {
-    /// The most nodes, at least 2.
+    /// The maximum number of nodes, at least 2.
     pub nodes: usize,
-    /// The most choices. Each becomes one bit.
+    /// The maximum number of choices. Each becomes one bit.
     pub choices: usize,
 }
 
@@ -24,7 +24,7 @@ pub(crate) struct Choice {
 pub(crate) struct Neighbourhood {
     pub(crate) nodes: Vec<u32>,
     pub(crate) choices: Vec<Choice>,
-    /// The positions in `choices` of each replica's choices. The first of them is its present place.
+    /// The positions in `choices` of each replica's choices. The first of them is its current node.
     pub(crate) groups: Vec<Range<usize>>,
 }
 

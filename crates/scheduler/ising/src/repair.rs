@@ -30,9 +30,9 @@ impl<'n> Repair<'n> {
 
     /// Moves the replicas as the setting says, and returns the choices that undo this.
     ///
-    /// A replica stays if the bit of its present place is set, or none of its bits. The others go to their first chosen
-    /// node that admits them. Those that are left try their former place, and then the other nodes. If one finds no
-    /// place, the layout is restored and the result is empty.
+    /// A replica stays if the bit of its current node is set, or none of its bits. The others go to their first chosen node that admits
+    /// them. Those that are left try their former node, and then the other nodes. If one finds no place, the layout is restored and the
+    /// result is empty.
     pub(crate) fn apply(&self, state: &mut State<'_>, setting: &[bool]) -> Vec<Choice> {
         let with_bits = self.replicas.iter().map(|(choices, first)| (*choices, &setting[*first..][..choices.len()]));
         let moving: Vec<_> = with_bits.filter(|(_, bits)| !bits[0] && bits.contains(&true)).collect();
@@ -64,7 +64,7 @@ fn take_first_admitted<'c>(state: &mut State<'_>, mut choices: impl Iterator<Ite
     true
 }
 
-/// Carries out choices of different replicas. Returns the choices that undo them.
+/// Applies choices of different replicas. Returns the choices that undo them.
 pub(crate) fn relocate_all(state: &mut State<'_>, choices: &[Choice]) -> Vec<Choice> {
     choices.iter().map(|choice| relocate(state, *choice)).collect()
 }

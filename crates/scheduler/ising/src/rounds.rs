@@ -5,7 +5,7 @@ use crate::encoding::{Penalties, encode};
 use crate::neighbourhood::{Choice, Extent, Neighbourhood, Neighbourhoods};
 use crate::repair::{Repair, relocate_all};
 
-/// The most threads. Each has a state of its own and they share nothing, so more would only take memory.
+/// The maximum number of threads. Each has a state of its own and they share nothing, so more would only take memory.
 const MAX_THREADS: usize = 8;
 
 /// The settings of a large neighbourhood search.
@@ -13,8 +13,8 @@ const MAX_THREADS: usize = 8;
 pub struct Rounds {
     /// The size of the neighbourhood that each round draws.
     pub extent: Extent,
-    /// The number of steps that a round counts as. It is about the number that the annealing search makes in the same
-    /// time, so that one limit of steps suits solvers that run side by side.
+    /// The number of steps that a round counts as. It is about the number that the annealing search makes in the same time, so that one
+    /// limit of steps suits solvers that run in parallel.
     pub steps_per_round: u64,
 }
 
@@ -85,8 +85,8 @@ impl Rounds {
     }
 }
 
-/// Repairs each setting, and carries out the best one that is in no respect worse than the layout before. One that is
-/// only as good counts, since it lets the search cross plateaus.
+/// Repairs each setting, and applies the best one that is in no respect worse than the layout before. One that is only as good counts,
+/// since it lets the search cross plateaus.
 fn keep_best(
     problem: &Problem,
     state: &mut State<'_>,

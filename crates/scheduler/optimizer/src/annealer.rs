@@ -29,7 +29,7 @@ const STRIDE: u64 = 256;
 pub(crate) struct Annealer<'p, 'a> {
     state: State<'p>,
     effort: &'a Effort<'a>,
-    /// The most steps that this thread may make.
+    /// The maximum number of steps that this thread may make.
     limit: Option<u64>,
     random: Random,
     noise: Noise,

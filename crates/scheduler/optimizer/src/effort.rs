@@ -13,8 +13,8 @@ pub struct Effort<'a> {
     pub steps: Option<u64>,
     /// Returns true when the search must stop. Every thread calls it every few hundred steps.
     pub stop: &'a (dyn Fn() -> bool + Sync),
-    /// Returns the share of the time that is spent, from 0 to 1, if that is known. The search then settles towards the
-    /// end. It is not called if there are `steps`.
+    /// Returns the fraction of the time that is spent, from 0 to 1, if that is known. The search then settles towards the end. It is not
+    /// called if there are `steps`.
     pub spent: Option<&'a (dyn Fn() -> f64 + Sync)>,
 }
 

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::{Cost, InvalidProblem, Problem, Rule, Violation};
 
-/// Computes the cost of a layout and the hard rules that it breaks, straight from the definitions. This starts from
-/// nothing and shares no code with [`State`](crate::State), so that each can be checked against the other.
+/// Computes the cost of a layout and the hard rules that it violates, straight from the definitions. This starts from nothing and shares no
+/// code with [`State`](crate::State), so that each can be checked against the other.
 ///
 /// # Errors
 /// The problem does not pass [`Problem::check`], or the layout does not fit it.

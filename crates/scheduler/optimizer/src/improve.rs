@@ -19,8 +19,8 @@ pub struct Improved {
 /// Searches for a better layout than `start` until the effort is spent. Reports each new best layout of the first
 /// thread to `progress`, except those that are soon replaced by a better one.
 ///
-/// The result is never worse than `start`: it breaks no hard rule that `start` does not break, and costs no more. With
-/// `steps` and one thread, it depends only on the arguments.
+/// The result is never worse than `start`: it violates no hard rule that `start` does not break, and costs no more. With `steps` and one
+/// thread, it depends only on the arguments.
 ///
 /// # Errors
 /// The problem does not pass [`Problem::check`], or `start` does not fit it.

@@ -13,7 +13,7 @@ pub(crate) struct Model<'p> {
     pub(crate) problem: &'p Problem,
     pub(crate) resources: usize,
     pub(crate) nodes: usize,
-    /// The cost of a unit above the comfort, by resource.
+    /// The cost of a unit above the soft capacity, by resource.
     pub(crate) weight: Vec<i64>,
     /// The needs, by kind and resource.
     need: Vec<i64>,
@@ -22,7 +22,7 @@ pub(crate) struct Model<'p> {
     steady: Vec<i64>,
     /// A need of 0, by resource.
     pub(crate) nothing: Vec<i64>,
-    /// Capacity minus comfort, by node and resource.
+    /// Capacity minus soft capacity, by node and resource.
     pub(crate) margin: Vec<i64>,
     pub(crate) kind_of: Vec<u32>,
     pub(crate) service_of: Vec<u32>,

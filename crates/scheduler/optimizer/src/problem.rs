@@ -7,7 +7,7 @@ pub const NO_DOMAIN: u32 = u32::MAX;
 
 /// A numeric placement problem. Everything is referenced by index.
 ///
-/// All sums must fit in 64 bits: [`Problem::check`] refuses a problem in which one may not.
+/// All sums must fit in 64 bits: [`Problem::check`] rejects a problem in which one may not.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Problem {
     /// The resources that nodes have and replicas need.
@@ -39,7 +39,7 @@ pub struct Problem {
 pub struct Resource {
     /// True if a replica that has moved also uses it on the node that it left.
     pub transient: bool,
-    /// The cost of each unit that is used above a node's [comfort](Node::comfort).
+    /// The cost of each unit that is used above a node's [soft capacity](Node::soft capacity).
     pub load_weight: i64,
     /// True if its use makes a node full; see [`Problem::fill_scale`].
     pub fills: bool,
@@ -52,7 +52,7 @@ pub struct Node {
     pub capacity: Box<[i64]>,
     /// The amount of each resource that can be used at no cost.
     pub soft_capacity: Box<[i64]>,
-    /// The node's size in millionths of the largest node. The cost of its fullness is reduced accordingly.
+    /// The node's size in millionths of the largest node. The cost of its utilization is reduced accordingly.
     pub size: i64,
 }
 

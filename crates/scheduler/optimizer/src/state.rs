@@ -31,7 +31,7 @@ pub struct State<'p> {
     members: Vec<Vec<u32>>,
     /// The position of each replica among the members of its node.
     rank: Vec<u32>,
-    /// Use minus comfort, by node and resource.
+    /// Use minus soft capacity, by node and resource.
     over: Vec<i64>,
     /// Capacity minus use minus what is held for replicas that have left, by node and resource.
     free: Vec<i64>,
@@ -47,13 +47,13 @@ pub struct State<'p> {
     histograms: Vec<Histogram>,
     /// The number of placed replicas of each service.
     placed: Vec<u32>,
-    /// The exclusive things that are taken on each node. One that is taken twice is listed twice.
+    /// The exclusive resources that are taken on each node. One that is taken twice is listed twice.
     keys: Vec<Vec<u32>>,
     move_counts: MoveCounts,
     cost: Cost,
     /// The sum of all amounts above the capacities.
     excess: i64,
-    /// The number of breaches of all rules except capacities.
+    /// The number of violations of all rules except capacities.
     broken: i64,
 }
 
@@ -68,7 +68,7 @@ impl<'p> State<'p> {
         Ok(Self::of_checked(problem, layout))
     }
 
-    /// Does the same as [`Self::new`] for a problem and a layout that have been checked.
+    /// Same as [`Self::new`] for a problem and a layout that have been checked.
     pub(crate) fn of_checked(problem: &'p Problem, layout: &[Option<u32>]) -> Self {
         let mut state = Self::empty(Arc::new(Model::new(problem)));
         for (replica, node) in (0..).zip(layout) {
@@ -185,7 +185,7 @@ impl<'p> State<'p> {
         self.cost
     }
 
-    /// True if no capacity is exceeded and no rule is broken.
+    /// True if no capacity is exceeded and no rule is violated.
     pub fn is_valid(&self) -> bool {
         self.excess == 0 && self.broken == 0
     }
@@ -214,7 +214,7 @@ impl<'p> State<'p> {
         self.margins(node).1
     }
 
-    /// Returns the breaches and the cost of the layout.
+    /// Returns the violations and the cost of the layout.
     pub fn quality(&self) -> Quality {
         Quality { broken: self.broken, excess: self.excess, cost: self.cost }
     }

@@ -1,7 +1,7 @@
-/// A hard rule that a layout breaks, and by how much.
+/// A hard rule that a layout violates, and by how much.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// The broken rule.
+    /// The violated rule.
     pub rule: Rule,
     /// The number of units above the capacity, or of replicas or domains that are too many or too few.
     pub by: i64,
@@ -22,11 +22,11 @@ pub enum Rule {
         /// The replica.
         replica: u32,
     },
-    /// An exclusive thing of a node is taken only once.
+    /// An exclusive resource of a node is taken only once.
     Exclusive {
         /// The node.
         node: u32,
-        /// The exclusive thing.
+        /// The exclusive resource.
         key: u32,
     },
     /// The number of a service's replicas in a domain is within the limit.

@@ -76,7 +76,7 @@ fn room(free: impl Fn(ResourceId) -> i128) -> Size {
 /// The scheduler: decides where replicas run.
 ///
 /// A running replica moves only if it violates a hard rule, never just because another node is better. A pending replica goes to the
-/// highest-scoring node that passes every hard rule. Ties are broken by node name.
+/// highest-scoring node that passes every hard rule. Ties are violated by node name.
 ///
 /// The engine indexes its inputs incrementally, so a small change is cheap even in a large fleet. It is deterministic: results depend only
 /// on the current inputs, not on update order or earlier results.
@@ -182,7 +182,7 @@ impl Engine {
         }
     }
 
-    /// Records that `changes` were carried out.
+    /// Records that `changes` were applied.
     pub fn accept(&mut self, changes: &[Change]) {
         for change in changes {
             let to = match &change.kind {
@@ -240,8 +240,8 @@ impl Engine {
 
     /// Like [`Self::improve`], but runs several solvers in parallel and takes the best valid placement. The earlier solver wins ties.
     ///
-    /// The solvers share the threads, but each gets at least one, and all of the steps. None is trusted: a placement is
-    /// refused if it breaks a rule or does not have the cost that its solver claims.
+    /// The solvers share the threads, but each gets at least one, and all of the steps. None is trusted: a placement is rejected if it
+    /// violates a rule or does not have the cost that its solver claims.
     pub fn improve_with(&mut self, solvers: &[&dyn Solver], effort: &Effort<'_>) -> Improvement {
         self.improve_and_report(solvers, effort, &mut |_| ())
     }
@@ -276,7 +276,7 @@ impl Engine {
         })
     }
 
-    /// Explains every wanted replica of `service`, ordered by index, like [`Self::explain`] but with a single decision.
+    /// Explains every desired replica of `service`, ordered by index, like [`Self::explain`] but with a single decision.
     pub fn explain_service(&mut self, service: &ServiceName) -> Vec<Explanation> {
         self.with_decision(|state, _, _, _| {
             let Some(service) = state.world.find_service(service) else { return Vec::new() };
@@ -314,7 +314,7 @@ impl Engine {
             if !fit::fit(&mut state, &mut evictions) {
                 break;
             }
-            // The moves may have made room for more replicas.
+            // The moves may have freed capacity for more replicas.
             place::place(&mut state, &mut evictions);
         }
         settle::keep_ports(&mut state, &self.current);
@@ -322,7 +322,7 @@ impl Engine {
         let result = read(&mut state, &self.current, &self.obsolete, &mut evictions);
         state.undo();
         if nothing_left {
-            // No replica had to leave its node, so no node breaks a rule.
+            // No replica had to leave its node, so no node violates a rule.
             state.work_queue.nodes.clear();
             // A replica's affinity may have been satisfied only by the pass that was just rolled back.
             let services = std::mem::take(&mut state.work_queue.services);

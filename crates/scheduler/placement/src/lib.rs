@@ -26,7 +26,7 @@
 //! | `max_skew` of a spread | arriving | no domain has more than this many replicas above the domain with the fewest |
 //! | `min_domains` of a spread | all | once all replicas are placed, they are in at least this many domains |
 //! | gang | arriving | all unplaced replicas of the service's revision find a node, and nothing is evicted unless they do |
-//! | tie | all | a replica with a volume, or of a daemon, is on one certain node |
+//! | pin | all | a replica with a volume, or of a daemon, is on one certain node |
 //!
 //! Rules that count a service's replicas count those of all its revisions. A replica that moves needs the resources in
 //! [`Objective::transient`] on both nodes.
@@ -57,12 +57,12 @@
 //!   part that stays on a node is the smaller of the two services' shares of their replicas there.
 //! - **Reserve.** Each unit that is used of a soft reserve costs points.
 //! - **Balance.** Each free unit of one resource costs points if too little of another resource is free with it.
-//! - **Layout.** A node costs its fullness × the share that its replicas take of it × its size relative to the largest
+//! - **Layout.** A node costs its utilization × the share that its replicas take of it × its size relative to the largest
 //!   node. Replicas of packed services count negatively, and those with layout `any` not at all. This comes to less than
 //!   one point for a whole node, so it only decides between nodes that are otherwise equal.
 //! - **Moves.** A replica that does not stay costs its `move_cost`. Only [`Engine::improve`] takes this into account.
 //!
-//! Ties are broken by node name.
+//! Ties are violated by node name.
 //!
 //! # Performance
 //!
@@ -74,10 +74,10 @@
 //! [`Engine::improve`] lowers the state to a problem for `icefield-optimizer`. It drops moves that gain nothing from the resulting layout,
 //! and applies it if all rules hold. It can be stopped at any time, and is deterministic with a step budget and one thread.
 //!
-//! # Words
+//! # Terminology
 //!
 //! - **gang**: a service whose unplaced replicas are placed all at once, or not at all.
-//! - **reservation**: room on a node that is kept for one replica which a forecast expects.
+//! - **reservation**: capacity on a node that is kept for one replica which a forecast expects.
 
 #![cfg_attr(not(test), warn(clippy::disallowed_methods, clippy::disallowed_types, clippy::iter_over_hash_type))]
 

@@ -3,9 +3,8 @@ use std::sync::Arc;
 
 use icefield_spec::{Amount, Name};
 
-/// The goals for the whole placement, in addition to the preferences of each service. Amounts have the units of
-/// [`Host`](crate::Host) and [`Demand`](crate::Demand): thousandths of a core, bytes, or a plain count. Costs are in
-/// billionths of a point.
+/// The goals for the whole placement, in addition to the preferences of each service. Amounts have the units of [`Host`](crate::Host) and
+/// [`Demand`](crate::Demand): millicores, bytes, or a plain count. Costs are in billionths of a point.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Objective {
     /// Resources that a replica needs on both nodes while it moves from one to the other.
@@ -42,7 +41,7 @@ impl Weight {
         self.of_wide(pieces.into())
     }
 
-    /// Does the same as [`Self::of`] for amounts that do not fit in 64 bits.
+    /// Same as [`Self::of`] for amounts that do not fit in 64 bits.
     pub(crate) fn of_wide(self, pieces: i128) -> i64 {
         let cost = pieces.saturating_mul(self.factor.into()) >> self.shift.min(62);
         // Costs are limited to half the range, so that the difference of two costs cannot overflow.

@@ -48,7 +48,7 @@ pub enum ChangeKind {
         /// The replica's new revision and ports.
         to: Assignment,
     },
-    /// The replica is no longer wanted, or no node can keep it.
+    /// The replica is no longer desired, or no node can keep it.
     Remove {
         /// The node that the replica was on.
         from: Name,

@@ -28,22 +28,22 @@ pub struct Placement {
 }
 
 impl Placement {
-    /// Returns the place of `replica`, if it is placed.
+    /// Returns the assignment of `replica`, if it is placed.
     pub fn get(&self, replica: &ReplicaId) -> Option<&Assignment> {
         self.at(&replica.service, replica.index)
     }
 
-    /// Returns the place of replica `index` of `service`, if it is placed.
+    /// Returns the assignment of replica `index` of `service`, if it is placed.
     pub fn at(&self, service: &ServiceName, index: ReplicaIndex) -> Option<&Assignment> {
         self.services.get(service)?.get(&index)
     }
 
-    /// Sets the place of `replica` and returns its previous one.
+    /// Sets the assignment of `replica` and returns its previous one.
     pub fn insert(&mut self, replica: ReplicaId, assignment: Assignment) -> Option<Assignment> {
         Arc::make_mut(self.services.entry(replica.service).or_default()).insert(replica.index, assignment)
     }
 
-    /// Removes `replica` and returns its previous place.
+    /// Removes `replica` and returns its previous assignment.
     pub fn remove(&mut self, replica: &ReplicaId) -> Option<Assignment> {
         let indexes = Arc::make_mut(self.services.get_mut(&replica.service)?);
         let removed = indexes.remove(&replica.index);

@@ -26,7 +26,7 @@ impl ReplicaId {
     }
 }
 
-/// An error for a text that is not a [`ReplicaId`].
+/// An error parsing a [`ReplicaId`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InvalidReplica(String);
 

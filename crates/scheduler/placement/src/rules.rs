@@ -55,17 +55,17 @@ pub(crate) trait HardRule: Send + Sync {
         AppliesTo::All
     }
 
-    /// True if a refused node can be admitted later, after more replicas of the group were placed on other nodes.
+    /// True if a rejected node can be admitted later, after more replicas of the group were placed on other nodes.
     fn may_admit_later(&self) -> bool {
         false
     }
 
-    /// Returns a number that changes when refused nodes may be admitted, if the rule [may do that](Self::may_admit_later).
+    /// Returns a number that changes when rejected nodes may be admitted, if the rule [may do that](Self::may_admit_later).
     fn phase(&self, _state: &State) -> u64 {
         0
     }
 
-    /// True if replicas of other services can cause the refusal, so that evicting them can help.
+    /// True if replicas of other services can cause the rejection, so that evicting them can help.
     fn helped_by_eviction(&self) -> bool {
         false
     }
@@ -101,8 +101,8 @@ pub(crate) trait HardRule: Send + Sync {
         0
     }
 
-    /// Returns the smallest change after which the rule admits the node. If an earlier broken rule is about the same
-    /// label, the earlier rule's remedy must satisfy both.
+    /// Returns the smallest change after which the rule admits the node. If an earlier violated rule is about the same label, the earlier
+    /// rule's remedy must satisfy both.
     fn remedy(&self, excluded: &ExcludedNode<'_>) -> Remedy;
 
     /// True if the remedies of other rules for `node` can change whether this rule admits it. `relabelled` is true if

@@ -55,7 +55,7 @@ impl Directory {
             }
             match self.narinfo(*hash) {
                 Ok(kept) => infos.extend(kept.map(|kept| (*hash, kept))),
-                // The references of a damaged narinfo are unknown. `verify` reports the damage.
+                // The references of a corrupt narinfo are unknown. `verify` reports the damage.
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => {}
                 // It may refer to any path, so nothing can be removed safely.
                 Err(error) => return Err(unread(error)),

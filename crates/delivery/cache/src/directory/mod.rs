@@ -2,12 +2,12 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `nix-cache-info` | the cache's description of itself |
+//! | `nix-cache-info` | the cache metadata |
 //! | `HASH.narinfo`, `HASH.ls` | a path's metadata, and the listing of its files |
 //! | `nar/NAME` | a NAR |
 //! | `log/`, `realisations/`, … | other files that Nix uploads to a cache |
 //! | `.incoming/` | uploads that are not complete yet, or wait for their narinfo |
-//! | `.quarantine/` | files that were found to be damaged |
+//! | `.quarantine/` | files that were found to be corrupt |
 //! | `.lock` | a lock: shared by all that publish paths, exclusive for removing paths |
 
 mod temp_file;
@@ -168,7 +168,7 @@ impl Directory {
         Ok(directory)
     }
 
-    /// Returns the cache's description of itself.
+    /// Returns the cache metadata.
     pub fn info(&self) -> &CacheInfo {
         &self.info
     }
@@ -201,7 +201,7 @@ impl Directory {
         Ok(lock)
     }
 
-    /// Returns the narinfo of a path, or `None` if the path is not here.
+    /// Returns the narinfo of a path, or `None` if the path is not in the cache.
     pub(crate) fn narinfo(&self, hash: PathHash) -> io::Result<Option<Arc<CachedNarInfo>>> {
         let path = self.path.join(format!("{hash}.narinfo"));
         let metadata = match fs::metadata(&path) {

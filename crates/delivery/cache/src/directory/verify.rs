@@ -11,7 +11,7 @@ use crate::compression::Compression;
 use crate::signature::PublicKey;
 use crate::store_path::PathHash;
 
-/// The number of bytes that are read at a time.
+/// The read buffer size, in bytes.
 const CHUNK_SIZE: usize = 256 << 10;
 
 /// The result of verifying a directory.
@@ -21,7 +21,7 @@ pub struct Verification {
     pub paths: usize,
     /// The size of their files, in bytes.
     pub bytes: u64,
-    /// The damaged files.
+    /// The corrupt files.
     pub bad: Vec<CorruptFile>,
 }
 
@@ -111,7 +111,7 @@ impl Directory {
     }
 }
 
-/// Reads a NAR's file from its beginning, and returns its hashes and sizes.
+/// Reads a NAR file from its beginning, and returns its hashes and sizes.
 pub(crate) fn check_file(mut file: &fs::File, compression: &Compression, max_size: u64) -> io::Result<FileHashes> {
     io::Seek::rewind(&mut file)?;
     let mut checker = Checker::new(compression, max_size)?;

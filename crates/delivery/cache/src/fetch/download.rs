@@ -221,7 +221,7 @@ impl Download {
             };
             progress.problem = format!("{}: {error}", source.url());
             if progress.partial.is_none() && !mixed {
-                // All data came from this source and is bad, so it is not asked again.
+                // All data came from this source and is bad, so it is not retried.
                 fetcher.report_bad_source(source, self.info.path.as_str(), &error);
                 return Ok(SourceOutcome::BadData);
             }
@@ -346,7 +346,7 @@ fn publish(
     Ok((file, size))
 }
 
-/// Returns the properties that identify a NAR's file.
+/// Returns the properties that identify a NAR file.
 fn file_of(info: &NarInfo) -> (Hash, Option<Hash>, &Compression) {
     (info.nar_hash, info.file_hash, &info.compression)
 }

@@ -261,7 +261,7 @@ impl Fetcher {
         known.insert(hash, (Instant::now(), found));
     }
 
-    /// Asks the sources in order until one has the path with a trusted signature.
+    /// Queries the sources in order until one has the path with a trusted signature.
     async fn query_sources(
         &self,
         hash: PathHash,
@@ -339,7 +339,7 @@ impl Fetcher {
             let mut downloads = self.downloads.lock();
             let begin = || {
                 let mut sources = self.sources(hash);
-                // The source whose narinfo was accepted is asked first.
+                // The source whose narinfo was accepted is queried first.
                 if let Some(known) = &known {
                     sources.retain(|source| !Arc::ptr_eq(source, &known.source));
                     sources.insert(0, Arc::clone(&known.source));

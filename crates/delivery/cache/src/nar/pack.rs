@@ -4,7 +4,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-/// The number of bytes that are read from a file at a time.
+/// The read buffer size, in bytes.
 const CHUNK_SIZE: usize = 256 << 10;
 
 /// A receiver of a NAR.
@@ -30,7 +30,7 @@ pub trait Sink {
     }
 }
 
-/// Writes the NAR of the file, directory or link at `path`.
+/// Writes the NAR of the file, directory or symlink at `path`.
 ///
 /// # Errors
 /// Something cannot be read, is neither a file nor a directory nor a link, or changes meanwhile; or the sink fails.

@@ -9,7 +9,7 @@ pub enum Event<'a> {
     Entry(&'a [u8]),
     /// The open directory ends.
     Leave,
-    /// A symbolic link to this target.
+    /// A symlink to this target.
     Symlink(&'a [u8]),
     /// A file. Its contents follow.
     Regular {
@@ -40,13 +40,13 @@ impl From<InvalidNar> for io::Error {
     }
 }
 
-/// The largest depth of nested directories.
+/// The maximum depth of nested directories.
 const MAX_DEPTH: usize = 512;
-/// The longest name of an entry, in bytes.
+/// The maximum name length of an entry, in bytes.
 const MAX_NAME_LEN: u64 = 255;
-/// The longest target of a link, in bytes.
+/// The maximum target length of a link, in bytes.
 const MAX_TARGET_LEN: u64 = 4095;
-/// The longest keyword of the format, in bytes.
+/// The maximum keyword length of the format, in bytes.
 const MAX_KEYWORD_LEN: u64 = 16;
 
 /// A streaming NAR parser that rejects any non-canonical input. It buffers only one name per open directory.

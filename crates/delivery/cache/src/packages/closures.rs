@@ -58,7 +58,7 @@ impl Packages {
         self.write_nar(|writer| writer.write(&nar::nar_of(&serde_json::to_vec(manifest)?)))
     }
 
-    /// Reads a package that [`Self::pack_manifest`] has made; `None` if it is not here.
+    /// Reads a package that [`Self::pack_manifest`] has made; `None` if it is not in the cache.
     ///
     /// # Errors
     /// It cannot be read.

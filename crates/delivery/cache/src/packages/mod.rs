@@ -29,11 +29,11 @@ use crate::nar::{self, Sink};
 use crate::narinfo::NarInfo;
 use crate::store_path::{PathHash, StoreDir, StorePath};
 
-/// The largest size of a package, in bytes.
+/// The maximum size of a package, in bytes.
 pub const MAX_PACKAGE_SIZE: u64 = 1 << 30;
 /// The disk space, in bytes, that must remain free on a server after storing a package. Other users of the disk take precedence.
 const RESERVE: u64 = 256 << 20;
-/// The most files, directories and links in a package.
+/// The maximum number of files, directories and symlinks in a package.
 const MAX_ENTRIES: usize = 250_000;
 
 /// An on-disk store of package archives. All methods except [`fetch`](Self::fetch) do blocking I/O.
@@ -108,7 +108,7 @@ impl Packages {
         Ok(fetcher.fetch(hash).await?.is_some())
     }
 
-    /// Returns true if a package is here.
+    /// Returns true if a package is in the cache.
     pub fn has(&self, hash: PathHash) -> bool {
         self.directory.has(hash)
     }
@@ -121,7 +121,7 @@ impl Packages {
         self.directory.renew(hash)
     }
 
-    /// Returns the narinfo of a package as text, or `None` if the package is not here.
+    /// Returns the narinfo of a package as text, or `None` if the package is not in the cache.
     ///
     /// # Errors
     /// It cannot be read.
@@ -137,7 +137,7 @@ impl Packages {
         Ok(self.directory.nar(name)?.map(|nar| (nar.file, nar.size)))
     }
 
-    /// Opens the NAR of a package. Returns it with its size in bytes, or `None` if the package is not here.
+    /// Opens the NAR of a package. Returns it with its size in bytes, or `None` if the package is not in the cache.
     ///
     /// # Errors
     /// It cannot be read.

@@ -42,7 +42,7 @@ impl Packages {
     /// received so far. The package is complete once all bytes have arrived and the hash matches.
     ///
     /// # Errors
-    /// The package is too large or damaged, or cannot be stored.
+    /// The package is too large or corrupt, or cannot be stored.
     pub fn receive(&self, path: &StorePath, size: u64, at: u64, part: &[u8]) -> Result<u64, ReceiveError> {
         if self.renew(path.hash())? { Ok(size) } else { self.receive_from("", path, size, at, part) }
     }
@@ -51,7 +51,7 @@ impl Packages {
     /// `sender` becomes a part of a file name.
     ///
     /// # Errors
-    /// The package is too large or damaged, or cannot be stored.
+    /// The package is too large or corrupt, or cannot be stored.
     pub fn receive_from(
         &self,
         sender: &str,

@@ -95,7 +95,7 @@ fn gc_keeps_referenced_and_recent_packages() {
     assert_eq!(fs::read_dir(temp_dir.path().join("packed/nar")).unwrap().count(), 1);
 }
 
-/// Returns the texts of a NAR in its format.
+/// Returns the strings of a NAR in its format.
 fn nar(texts: &[&[u8]]) -> Vec<u8> {
     let mut nar = Vec::new();
     for text in texts {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use super::MAX_ENTRIES;
 use crate::nar::{Event, Parser};
 
-/// The number of bytes that are read at a time.
+/// The read buffer size, in bytes.
 const CHUNK_SIZE: usize = 256 << 10;
 
 /// The modes of directories and executables, and of other files: world-readable and read-only.

@@ -13,7 +13,7 @@ use crate::directory::Directory;
 use crate::narinfo::NarInfo;
 use crate::store_path::PathHash;
 
-/// The number of bytes that are read at a time.
+/// The read buffer size, in bytes.
 const CHUNK_SIZE: u64 = 256 << 10;
 
 /// The maximum size of a response body, which is a narinfo or an error message.

@@ -23,7 +23,7 @@ impl Destination {
     /// packs the directory.
     ///
     /// # Errors
-    /// The directory cannot be read, or the cache refuses it.
+    /// The directory cannot be read, or the cache rejects it.
     pub async fn put_directory(&self, path: &StorePath, from: &Path, key: &SecretKey) -> Result<bool, PushError> {
         if self.has(path.hash()).await? {
             return Ok(false);

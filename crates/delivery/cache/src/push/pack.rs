@@ -46,7 +46,7 @@ impl<W: Write> Sink for Hashing<W> {
     }
 }
 
-/// Packs the file, directory or link at `path` into a NAR.
+/// Packs the file, directory or symlink at `path` into a NAR.
 pub(super) fn pack(path: &Path, level: Option<i32>) -> io::Result<Packed> {
     let mut out = Hashing::new(BufWriter::new(tempfile::tempfile()?));
     let (nar_hash, nar_size, compression) = match level {

@@ -25,7 +25,7 @@ pub(crate) enum Body {
     File(FilePart),
     /// A NAR that is read from a store.
     Store(StoreNar),
-    /// Pieces from another task, with the number of bytes that are left, if that is known.
+    /// Chunks from another task, with the number of bytes that are left, if that is known.
     Chunks(mpsc::Receiver<io::Result<Bytes>>, Option<u64>),
     /// Another body, with the permits that it holds while it is sent.
     Counted { body: Box<Self>, _permits: [OwnedSemaphorePermit; 2] },
@@ -62,7 +62,7 @@ impl Body {
 }
 
 impl StoreNar {
-    /// Returns the next piece, or `None` at the end.
+    /// Returns the next chunk, or `None` at the end.
     fn next(&mut self, context: &mut Context<'_>) -> Poll<Option<io::Result<Bytes>>> {
         loop {
             if let Some(file) = self.file.as_mut().filter(|file| file.at < file.end) {

@@ -3,7 +3,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-/// The number of bytes that are read from a file at a time.
+/// The read buffer size, in bytes.
 pub(super) const CHUNK_SIZE: usize = 256 << 10;
 
 /// A buffer pool for one body, which avoids allocating and zeroing a buffer per chunk.

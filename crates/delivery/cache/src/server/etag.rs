@@ -1,12 +1,12 @@
 use hyper::HeaderMap;
 use hyper::header::{HeaderValue, IF_NONE_MATCH, IF_RANGE};
 
-/// Returns the ETag of a text, which is made from its hash.
+/// Returns the ETag of a string, which is made from its hash.
 pub(crate) fn etag(text: &[u8]) -> HeaderValue {
     quoted(&crate::Hash::of(text).base32()[..26])
 }
 
-/// Returns an ETag of letters that need no escaping.
+/// Returns an ETag of characters that need no escaping.
 pub(super) fn quoted(text: &str) -> HeaderValue {
     HeaderValue::try_from(format!("\"{text}\"")).unwrap_or_else(|_| HeaderValue::from_static("\"\""))
 }

@@ -3,9 +3,9 @@ use std::time::Duration;
 /// The limits and timeouts of a cache server.
 #[derive(Debug, Clone)]
 pub struct Limits {
-    /// The largest accepted NAR, in bytes without compression.
+    /// The maximum accepted NAR, in bytes without compression.
     pub max_nar_size: u64,
-    /// The largest number of open connections.
+    /// The maximum number of open connections.
     pub connections: usize,
     /// The maximum number of uploads verified concurrently. The rest are queued.
     pub uploads: usize,
@@ -51,9 +51,9 @@ pub(super) const READ_BUFFER_SIZE: usize = 128 << 10;
 pub(super) const MAX_CONCURRENT_STREAMS: u32 = 32;
 /// The flow-control window of a request's body over HTTP/2, in bytes.
 pub(super) const STREAM_WINDOW: u32 = 512 << 10;
-/// The largest number of header lines.
+/// The maximum number of header lines.
 pub(super) const MAX_HEADERS: usize = 64;
-/// The largest size of an uploaded file that is not a NAR, such as a build log or a realisation, in bytes.
+/// The maximum size of an uploaded file that is not a NAR, such as a build log or a realisation, in bytes.
 pub(super) const MAX_EXTRA_FILE_SIZE: usize = 16 << 20;
 /// The number of bytes that must stay free on the disk after an upload.
 pub(super) const MIN_FREE_DISK: u64 = 16 << 20;

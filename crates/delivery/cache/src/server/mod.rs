@@ -33,7 +33,7 @@ use crate::store_path::PathHash;
 /// The sources, the keys and the limits of a cache server.
 #[derive(Debug)]
 pub struct Cache {
-    /// The cache's description of itself.
+    /// The cache metadata (`nix-cache-info`).
     pub info: CacheInfo,
     /// The directory that it serves. It also receives uploads and the paths fetched from other caches.
     pub directory: Option<Arc<Directory>>,

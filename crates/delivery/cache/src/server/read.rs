@@ -28,7 +28,7 @@ const NARINFO: &str = "text/x-nix-narinfo";
 /// The read size for files, in bytes. Up to `BUFFERED_CHUNKS` chunks are buffered.
 const CHUNK_SIZE: usize = 256 << 10;
 const BUFFERED_CHUNKS: usize = 2;
-/// The largest file, in bytes, that is verified completely before any of it is sent.
+/// The maximum file, in bytes, that is verified completely before any of it is sent.
 const EAGER_VERIFY_SIZE: u64 = 1 << 20;
 
 impl Service {
@@ -135,8 +135,8 @@ impl Service {
         Ok(build_response(StatusCode::OK, "application/json", Body::Whole(found.into())))
     }
 
-    /// Sends a NAR: from the directory, else from the store, else from other caches. With `ahead`, one thread reads the
-    /// next piece while another one sends the piece before.
+    /// Sends a NAR: from the directory, else from the store, else from other caches. With `ahead`, one thread reads the next chunk while
+    /// another one sends the chunk before.
     async fn nar(
         &self,
         name: &str,
@@ -293,7 +293,7 @@ fn read_ahead(file: File, range: Range<u64>, permit: BlockingPermit) -> Body {
     Body::Chunks(receiver, Some(length))
 }
 
-/// Reads a part of a file piece by piece.
+/// Reads a part of a file in chunks.
 fn chunks(file: &File, range: Range<u64>, mut take: impl FnMut(Bytes) -> io::Result<()>) -> io::Result<()> {
     let mut file = file;
     let mut left = range.end - range.start;

@@ -1,6 +1,6 @@
 use crate::narinfo::NarInfo;
 
-/// The largest number of signatures that a path can collect.
+/// The maximum number of signatures that a path can collect.
 const MAX_SIGNATURES: usize = 64;
 
 /// Returns the new narinfo of a published path that is uploaded again: it has the new file, all signatures, and

@@ -72,7 +72,7 @@ impl From<ErrorBody> for Rejection {
     }
 }
 
-/// Any error of this server, including damaged files.
+/// Any error of this server, including corrupt files.
 impl From<io::Error> for Rejection {
     fn from(error: io::Error) -> Self {
         use io::ErrorKind::{QuotaExceeded, StorageFull};

@@ -40,7 +40,7 @@ pub(super) enum Target<'a> {
     Health,
     /// The metrics of this server.
     Metrics,
-    /// The cache's description of itself.
+    /// The cache metadata (`nix-cache-info`).
     CacheInfo,
     /// The narinfo of a path.
     NarInfo(PathHash),

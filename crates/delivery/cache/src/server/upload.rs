@@ -198,7 +198,7 @@ impl Service {
             let _guard = directory.publishing();
             let published = match directory.narinfo(hash) {
                 Ok(published) => published,
-                // A new upload replaces a damaged narinfo.
+                // A new upload replaces a corrupt narinfo.
                 Err(error) if error.kind() == io::ErrorKind::InvalidData => None,
                 Err(error) => return Err(error),
             };
@@ -250,7 +250,7 @@ impl Service {
     }
 }
 
-/// Refuses the upload of a path that is already published with other contents.
+/// Rejects the upload of a path that is already published with other contents.
 fn conflict(info: &NarInfo) -> Rejection {
     let message = format!(
         "{} already exists with different contents or references; to replace it, remove it first with `icefield cache gc`",
@@ -307,8 +307,7 @@ fn receive(
     nar.place(&directory.incoming(name))
 }
 
-/// Returns the hashes and sizes of a NAR's file. If the NAR is still waiting, also returns the paths of the NAR and of
-/// its listing.
+/// Returns the hashes and sizes of a NAR file. If the NAR is still waiting, also returns the paths of the NAR and of its listing.
 fn find(directory: &Directory, name: &str, info: &NarInfo) -> io::Result<Option<(FileHashes, Option<[PathBuf; 2]>)>> {
     let waiting = directory.incoming(name);
     match fs::read(directory.incoming(&format!("{name}.json"))) {

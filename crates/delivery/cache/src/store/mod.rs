@@ -131,8 +131,8 @@ impl NixStore {
     /// Streams the byte range `from..to` of a path's NAR. If the NAR does not match the hash that the store recorded, an error replaces the
     /// last chunk.
     ///
-    /// With `ahead`, one thread reads the next piece while another one sends the piece before. That is faster for a
-    /// single client. If there are more clients than CPUs, the thread that sends a file should read it as well.
+    /// With `ahead`, one thread reads the next chunk while another one sends the chunk before. That is faster for a single client. If there
+    /// are more clients than CPUs, the thread that sends a file should read it as well.
     pub(crate) fn nar(
         self: &Arc<Self>,
         found: Arc<StoreEntry>,
@@ -235,7 +235,7 @@ impl StoreEntry {
     }
 }
 
-/// Sends a NAR, or a part of one, in pieces.
+/// Sends a NAR, or a part of one, in chunks.
 struct Sender<'a> {
     parts: &'a mpsc::Sender<io::Result<Part>>,
     permit: &'a BlockingPermit,
@@ -265,7 +265,7 @@ impl<'a> Sender<'a> {
         }
     }
 
-    /// Returns the requested part of the next `length` bytes, relative to the present position.
+    /// Returns the requested part of the next `length` bytes, relative to the current position.
     fn wanted(&self, length: u64) -> Range<u64> {
         let within = |at: u64| at.clamp(self.at, self.at + length) - self.at;
         within(self.range.start)..within(self.range.end.max(self.range.start))
@@ -280,7 +280,7 @@ impl<'a> Sender<'a> {
         self.permit.send(self.parts, Ok(part))
     }
 
-    /// Sends the last piece if the NAR is right.
+    /// Sends the last chunk if the NAR is right.
     fn finish(mut self, found: &StoreEntry) -> io::Result<()> {
         match self.hasher.take() {
             Some(hasher) => found.compare(hasher.finish(), self.at)?,
@@ -301,7 +301,7 @@ impl Sink for Sender<'_> {
         let place = |at: u64| usize::try_from(at).unwrap_or(usize::MAX);
         let mut wanted = &bytes[place(wanted.start)..place(wanted.end)];
         while !wanted.is_empty() {
-            // A full piece is sent only when more data follows, so the last one waits until the whole NAR is verified.
+            // A full chunk is sent only when more data follows, so the last one waits until the whole NAR is verified.
             if self.chunk.len() == CHUNK_SIZE {
                 self.send_chunk()?;
             }

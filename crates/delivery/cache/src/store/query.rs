@@ -16,7 +16,7 @@ use crate::store_path::{StoreDir, StorePath};
 
 /// The timeout of a `nix path-info` call.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
-/// The largest number of paths in one query.
+/// The maximum number of paths in one query.
 const MAX_BATCH_SIZE: usize = 500;
 
 /// Queries path metadata with `nix path-info`. Requests that arrive during a query are batched into the next one.
@@ -112,7 +112,7 @@ impl Nix {
                     Ok(found) => Ok(found.remove(&path)),
                     Err(error) => Err(error.clone()),
                 };
-                // The client may have gone.
+                // The client may have disconnected.
                 drop(reply.send(details));
             }
         }
@@ -172,7 +172,7 @@ fn read(dir: &StoreDir, json: &[u8]) -> Result<HashMap<StorePath, NarInfo>, Quer
 
 fn narinfo(dir: &StoreDir, path: &str, info: PathInfo) -> Result<NarInfo, QueryError> {
     let invalid_output = |error: &dyn std::error::Error| QueryError::InvalidOutput(format!("{path}: {error}"));
-    // The newest versions of Nix leave out the store directory.
+    // The newest versions of Nix omit the store directory.
     let store_path = |text: &str| {
         let path = if text.starts_with('/') { dir.path(text) } else { text.parse() };
         path.map_err(|error| invalid_output(&error))

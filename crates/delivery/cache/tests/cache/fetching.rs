@@ -120,7 +120,7 @@ async fn forged_or_truncated_download_fails_over() {
     let good = TestServer::directory(good_dir.path(), &StoreDir::default()).await;
     path.write(good_dir.path());
 
-    // This cache has a damaged file, so it ends its response early.
+    // This cache has a corrupt file, so it ends its response early.
     let bad_dir = tempdir().unwrap();
     let bad = TestServer::directory(bad_dir.path(), &StoreDir::default()).await;
     path.write(bad_dir.path());

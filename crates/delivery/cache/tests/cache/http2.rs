@@ -29,7 +29,7 @@ async fn http2_multiplexes_concurrent_requests() {
     let infos = paths.iter().map(|path| put(path.narinfo_name(), path.info.to_string().into(), TOKEN));
     assert!(join_all(infos).await.iter().all(|(status, _)| *status == 200));
 
-    // Concurrent downloads, one of which is damaged. Only that one breaks off; the connection stays open.
+    // Concurrent downloads, one of which is corrupt. Only that one breaks off; the connection stays open.
     let corrupt = temp_dir.path().join(&paths[3].info.url);
     let mut bytes = paths[3].file.clone();
     bytes[1 << 20] ^= 1;

@@ -63,7 +63,7 @@ impl TestServer {
         (response.status().as_u16(), response.text().await.unwrap())
     }
 
-    /// Uploads a path, and returns the response to its narinfo, or to its NAR if that is refused.
+    /// Uploads a path, and returns the response to its narinfo, or to its NAR if that is rejected.
     pub(crate) async fn put_path(&self, path: &SamplePath) -> (u16, String) {
         let (status, message) = self.put(&path.info.url, path.file.clone()).await;
         if status != 200 {
@@ -109,7 +109,7 @@ pub(crate) struct SamplePath {
 }
 
 impl SamplePath {
-    /// Makes a path that contains one file with these contents.
+    /// Creates a path that contains one file with these contents.
     pub(crate) fn new(number: u32, contents: &[u8], references: &[&Self]) -> Self {
         let mut nar = Vec::new();
         for text in [b"nix-archive-1".as_slice(), b"(", b"type", b"regular", b"contents", contents, b")"] {
@@ -178,7 +178,7 @@ pub(crate) fn key() -> (SecretKey, Vec<PublicKey>) {
     (key, vec![public])
 }
 
-/// Returns a CA, a certificate that it has issued for 127.0.0.1, and the certificate's key, all as PEM texts.
+/// Returns a CA, a certificate that it has issued for 127.0.0.1, and the certificate's key, all as PEM strings.
 pub(crate) fn certificates() -> [String; 3] {
     let own = rcgen::KeyPair::generate().unwrap();
     let key = rcgen::KeyPair::generate().unwrap();

@@ -14,8 +14,8 @@ use tokio_rustls::TlsConnector;
 
 use crate::serving::{SamplePath, TestServer, cache, certificates, client, directory, noise};
 
-/// Makes a directory with a large path that does not fit into the buffers between server and client, and with a smaller
-/// one. Their files are not verified yet, so a thread sends each of them.
+/// Creates a directory with a large path that does not fit into the buffers between server and client, and with a smaller one. Their files
+/// are not verified yet, so a thread sends each of them.
 fn filled() -> (TempDir, SamplePath, SamplePath) {
     let temp_dir = tempdir().unwrap();
     directory(temp_dir.path(), &StoreDir::default());

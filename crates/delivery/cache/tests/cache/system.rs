@@ -62,7 +62,7 @@ async fn nix_copies_from_a_store_that_is_served() {
     let at = large["narOffset"].as_u64().unwrap() as usize;
     assert!(nar[at..].starts_with(b"line 0\nline 1\n"), "{listing}");
 
-    // A damaged path of the store is never served completely.
+    // A corrupt path of the store is never served completely.
     let file = nix.path("store").join(nix.top.as_str()).join("large");
     let text = std::fs::read(&file).unwrap();
     std::fs::set_permissions(&file, std::os::unix::fs::PermissionsExt::from_mode(0o644)).unwrap();

@@ -78,7 +78,7 @@ pub enum ComposeError {
     /// The file exceeds a limit of the conversion.
     #[error("the Compose file is too large once its variables and referenced files are included; split it")]
     TooLarge,
-    /// A text has a malformed reference to a variable, or a NUL character.
+    /// A string has a malformed reference to a variable, or a NUL character.
     #[error("{0:?} has a NUL character or a malformed ${{…}}; write $$ for a literal $")]
     Interpolation(String),
 }

@@ -8,7 +8,7 @@ use super::{ComposeError, ProjectFiles};
 use crate::starlark::{SourceList, enclose, one_line, quote};
 use crate::yaml::Yaml;
 
-/// The most items of one list or map of a service.
+/// The maximum number of items of one list or map of a service.
 const MAX_ITEMS: usize = 500;
 
 /// A service being converted. Lists hold Starlark source.
@@ -96,12 +96,12 @@ impl ServiceReader<'_> {
         None
     }
 
-    /// Returns a scalar with the present values of its variables.
+    /// Returns a scalar with the current values of its variables.
     pub(crate) fn text(&mut self, value: Yaml, key: &str) -> Option<String> {
         self.marked(value, key).map(|marked| self.variables.fix(&marked))
     }
 
-    /// Takes a scalar key of the service and parses it. A value that `parse` refuses gets a note.
+    /// Takes a scalar key of the service and parses it. A value that `parse` rejects gets a note.
     pub(crate) fn setting<T>(&mut self, key: &str, parse: impl Fn(&str) -> Option<T>) -> Option<T> {
         let value = self.keys.take(key);
         let text = self.text(value, key)?;

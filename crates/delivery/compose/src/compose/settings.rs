@@ -143,7 +143,7 @@ impl ServiceReader<'_> {
     }
 }
 
-/// Splits the number at the start of a text from the rest.
+/// Splits the number at the start of a string from the rest.
 fn leading_number(text: &str) -> Option<(f64, &str)> {
     let (number, rest) = text.split_at(text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len()));
     Some((number.parse().ok()?, rest))

@@ -1,7 +1,7 @@
 //! Compose's interpolation of `${NAME:-default}`.
 //!
-//! Each reference is replaced by the variable's index between two NUL characters. Such a marked text later becomes an
-//! expression with `var()`, or plain text where the conversion needs the value.
+//! Each reference is replaced by the variable's index between two NUL characters. Such a marked string later becomes an expression with
+//! `var()`, or plain text where the conversion needs the value.
 
 use std::collections::BTreeMap;
 
@@ -63,7 +63,7 @@ impl ComposeVariables {
         }
     }
 
-    /// Marks the references in a text. `depth` is the number of defaults that enclose it.
+    /// Marks the references in a string. `depth` is the number of defaults that enclose it.
     pub(crate) fn mark(&mut self, text: &str, depth: usize) -> Result<String, ComposeError> {
         let malformed = || ComposeError::Interpolation(one_line(text));
         if text.contains('\0') || depth > MAX_DEFAULT_DEPTH {
@@ -123,7 +123,7 @@ impl ComposeVariables {
         Ok(format!("\0{index}\0"))
     }
 
-    /// Returns a marked text with the values that its variables have now.
+    /// Returns a marked string with the values that its variables have now.
     pub(crate) fn current(&self, marked: &str) -> String {
         let value = |index: usize| self.all.get(index).and_then(|variable| variable.value.as_deref());
         pieces(marked).map(|(text, index)| index.and_then(value).unwrap_or(text)).collect()
@@ -137,7 +137,7 @@ impl ComposeVariables {
         self.current(marked)
     }
 
-    /// True if each variable of a marked text has a value that is one word for a shell.
+    /// True if each variable of a marked string has a value that is one word for a shell.
     pub(crate) fn are_words(&self, marked: &str) -> bool {
         let is_word = |value: &String| !value.is_empty() && !value.contains([' ', '\t', '\n', '"', '\'', '\\']);
         pieces(marked).filter_map(|(_, index)| self.all.get(index?)).all(|one| one.value.as_ref().is_none_or(is_word))
@@ -183,13 +183,13 @@ impl ComposeVariables {
     }
 }
 
-/// Splits a marked text into plain texts and the indexes of variables.
+/// Splits a marked string into plain strings and the indexes of variables.
 fn pieces(marked: &str) -> impl Iterator<Item = (&str, Option<usize>)> {
     let parts = marked.split('\0').enumerate();
     parts.map(|(position, part)| if position % 2 == 0 { (part, None) } else { ("", part.parse().ok()) })
 }
 
-/// Returns the length of the variable's name at the start of a text; 0 if there is none.
+/// Returns the length of the variable's name at the start of a string; 0 if there is none.
 pub(crate) fn name_length(text: &str) -> usize {
     if text.starts_with(|first: char| first.is_ascii_digit()) {
         return 0;

@@ -1,4 +1,4 @@
-//! Generator of `bases/<base>.nix`.
+//! Generates `bases/<base>.nix`.
 
 use icefield_spec::{AttributePath, Base, Name};
 use serde_json::Value;

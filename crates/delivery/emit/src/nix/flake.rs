@@ -1,4 +1,4 @@
-//! Generator of `flake.nix`.
+//! Generates `flake.nix`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;

@@ -10,7 +10,7 @@
 //! flows/<node>.nix       the gates and VLANs of a node's time-sensitive flows
 //! services/<service>.nix the common part of a service's replicas, independent of any node
 //! nodes/<node>.nix       the node's base, services and replicas with their ports
-//! nodes/<node>.json      the node's plan, in the format that agents receive
+//! nodes/<node>.json      the node config, in the format that agents receive
 //! files/<node>/          the files of its replicas, except for secret ones
 //! endpoints/<service>.json   the endpoints of a service that another one uses
 //! ```

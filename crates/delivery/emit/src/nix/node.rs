@@ -1,4 +1,4 @@
-//! Generator of `nodes/<node>.nix`.
+//! Generates `nodes/<node>.nix`.
 
 use std::fmt::Write;
 

@@ -1,4 +1,4 @@
-//! Generator of `services/<service>.nix`.
+//! Generates `services/<service>.nix`.
 
 use std::fmt::Write;
 

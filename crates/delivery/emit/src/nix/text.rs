@@ -57,7 +57,7 @@ fn is_identifier(name: &str) -> bool {
         && !KEYWORDS.contains(&name)
 }
 
-/// Appends a text with references to variables, as a Nix expression that reads them from the attribute set `env`.
+/// Appends a string with references to variables, as a Nix expression that reads them from the attribute set `env`.
 pub(super) fn template(out: &mut String, text: &str) -> Result<(), InvalidReference> {
     let pieces = pieces(text)?;
     if let [Piece::Variable(name)] = pieces[..] {

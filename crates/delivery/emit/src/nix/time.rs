@@ -1,4 +1,4 @@
-//! Generator of `bases/<base>.time.nix` and `flows/<node>.nix`.
+//! Generates `bases/<base>.time.nix` and `flows/<node>.nix`.
 
 use std::fmt::Write as _;
 

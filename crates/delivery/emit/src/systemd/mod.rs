@@ -5,7 +5,7 @@
 //! nodes/<node>/systemd/system/icefield-web@0.service  one unit for each replica
 //! nodes/<node>/containers/systemd/icefield-db@0.container  a quadlet instead, for a replica in a container
 //! nodes/<node>/chrony/icefield.conf                   the sources of its time, with units beside those of replicas
-//! nodes/<node>/manifest.json                          the node's plan, in the format that agents receive
+//! nodes/<node>/manifest.json                          the node config, in the format that agents receive
 //! endpoints/<service>.json                            the endpoints of a service that another one uses
 //! ```
 //!

@@ -130,7 +130,7 @@ fn inconsistent_node_configs() {
     odd[0].base = Some(name("gone"));
     assert_snapshot!(message(&odd), @"node metal-1 is built from the base gone, which is not declared");
 
-    // The old revision of a rollout is not in the spec, so its unit must be in the plan.
+    // The old revision of a rollout is not in the spec, so its unit must be in the node config.
     let mut odd = plans(&spec);
     let current = spec.services["web"].revision();
     odd[0].units.retain(|revision, unit| *revision == current || unit.service != "web");

@@ -43,7 +43,7 @@ const LIMITS: Limits = Limits {
     http2: None,
 };
 
-/// Serves HTTP for as long as the future is awaited.
+/// Serves HTTP until the future is dropped.
 pub async fn serve_https(endpoint: Arc<Endpoint>, listener: TcpListener, security: Security) {
     icefield_listen::serve(listener, security, LIMITS, Arc::new(GitHost(endpoint)), std::future::pending()).await;
 }

@@ -30,11 +30,11 @@ struct SocketRequest {
     command: Option<(String, String)>,
 }
 
-/// Runs a command for the owner of `key` with this process's standard input, output and error, and returns its exit code.
-/// `command` has the client's command and its value of `GIT_PROTOCOL`. Without one, the code is 0 if the key is known.
+/// Runs a command for the owner of `key` with this process's stdin, stdout and stderr, and returns its exit code. `command` has the
+/// client's command and its value of `GIT_PROTOCOL`. Without one, the code is 0 if the key is known.
 ///
 /// # Errors
-/// The endpoint does not answer.
+/// The endpoint is unreachable.
 pub fn call_socket(socket: &Path, key: SshKey, command: Option<(String, String)>) -> io::Result<u8> {
     let mut stream = std::os::unix::net::UnixStream::connect(socket)?;
     let input = io::stdin();
@@ -51,7 +51,7 @@ pub fn call_socket(socket: &Path, key: SshKey, command: Option<(String, String)>
     stream.read_exact(&mut code).map(|()| code[0])
 }
 
-/// Serves the socket for as long as the future is awaited.
+/// Serves the socket until the future is dropped.
 pub async fn serve_socket(endpoint: Arc<Endpoint>, listener: UnixListener) {
     loop {
         let Ok((mut stream, _)) = listener.accept().await else {

@@ -43,7 +43,7 @@ impl HostKey {
     /// Returns the key that all endpoints of a cluster have.
     ///
     /// # Errors
-    /// The cluster does not answer.
+    /// The cluster is unreachable.
     pub async fn of_cluster(client: &Client) -> Result<Self, ClientError> {
         Ok(Self::derive(client.call(GetHostKeySeed, [], &()).await?.seed.reveal()))
     }
@@ -54,7 +54,7 @@ impl HostKey {
     }
 }
 
-/// Serves SSH for as long as the future is awaited.
+/// Serves SSH until the future is dropped.
 pub async fn serve_ssh(endpoint: Arc<Endpoint>, listener: TcpListener, key: HostKey) {
     let mut config = Config::default();
     config.keys = vec![key.0];
@@ -248,7 +248,7 @@ async fn handle_channel(endpoint: Arc<Endpoint>, key: SshKey, channel: Channel<M
         Ok(mut session) => {
             let input = session.child.stdin.take();
             if let Some((output, errors)) = session.child.stdout.take().zip(session.child.stderr.take()) {
-                // Either way the pipes are closed, which tells the session that its client has gone.
+                // Either way the pipes are closed, which tells the session that its client has disconnected.
                 tokio::select! {
                     _ = async { tokio::try_join!(to_client.data(output), to_client.extended_data(1, errors)) } => {}
                     () = forward_input(&mut from_client, input) => {}
@@ -263,7 +263,7 @@ async fn handle_channel(endpoint: Arc<Endpoint>, key: SshKey, channel: Channel<M
             1
         }
     };
-    // The client may be gone.
+    // The client may have disconnected.
     let _ = (to_client.exit_status(code.into()).await, to_client.eof().await, to_client.close().await);
     activity.change(-1);
 }

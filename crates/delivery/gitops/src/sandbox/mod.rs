@@ -47,16 +47,15 @@ pub enum Network {
 /// The settings that all sandboxes of an endpoint share.
 #[derive(Debug, Clone)]
 pub struct SandboxSettings {
-    /// The program `icefield`, which is [`Sandbox::PROGRAM`] inside. With the argument [`Sandbox::ENTRY`], it must call
-    /// [`enter_sandbox`].
+    /// The `icefield` binary, which is [`Sandbox::PROGRAM`] inside. With the argument [`Sandbox::ENTRY`], it must call [`enter_sandbox`].
     pub program: PathBuf,
     /// The value of `PATH` outside.
     pub search_path: OsString,
     /// The network of builds that need one.
     pub network: Network,
-    /// Further files and directories that can be read inside, under the same paths.
+    /// Additional files and directories that can be read inside, under the same paths.
     pub readable: Vec<PathBuf>,
-    /// Further environment variables.
+    /// Additional environment variables.
     pub variables: Vec<(String, OsString)>,
 }
 
@@ -156,7 +155,7 @@ fn connect(process: i32, search_path: &OsString) -> Result<(KillOnDrop, io::Pipe
     let (mut ready, signals) = io::pipe()?;
     let (ends, alive) = io::pipe()?;
     let mut command = Command::new("slirp4netns");
-    // Its standard input and output serve as the two pipes, so that it ends even if this process is killed.
+    // Its stdin and stdout serve as the two pipes, so that it ends even if this process is killed.
     command.args([
         "--configure",
         "--mtu=65520",
@@ -176,7 +175,7 @@ fn connect(process: i32, search_path: &OsString) -> Result<(KillOnDrop, io::Pipe
     Ok((child, alive))
 }
 
-/// A child process that is killed when this value is dropped.
+/// A child process that is killed on drop.
 struct KillOnDrop(Child);
 
 impl Drop for KillOnDrop {

@@ -1,7 +1,7 @@
 //! Git's protocol for pushes, as `gitprotocol-pack(5)` describes it.
 //!
-//! `git receive-pack` is not used: it would hand a pack to git before anything has measured it, and would leave the hook that
-//! builds running when the client has gone.
+//! `git receive-pack` is not used: it would hand a pack to git before anything has measured it, and would leave the hook that builds
+//! running when the client has disconnected.
 
 mod pack;
 mod packet;

@@ -20,7 +20,7 @@ pub struct Progress {
     has_sideband: bool,
     /// True once the status report is sent. The mutex also serializes writes.
     is_finished: Arc<Mutex<bool>>,
-    /// Set when the client has gone.
+    /// Set when the client has disconnected.
     stop: Arc<AtomicBool>,
 }
 

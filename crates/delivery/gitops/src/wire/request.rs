@@ -13,7 +13,7 @@ const ZERO_ID: &str = "0000000000000000000000000000000000000000";
 /// With `no-thin`, a pack needs no other one, so it can be stored as it has arrived.
 const CAPABILITIES: &str =
     "report-status report-status-v2 delete-refs side-band-64k quiet ofs-delta no-thin push-options object-format=sha1";
-/// The most branches, options and shallow commits of one push, each.
+/// The maximum number of branches, options and shallow commits of one push, each.
 const MAX_ITEMS: usize = 100;
 
 /// Returns the ref advertisement for a push.
@@ -40,7 +40,7 @@ pub(crate) struct RefUpdate {
 }
 
 impl RefUpdate {
-    /// Returns the branch, or refuses another kind of reference.
+    /// Returns the branch, or rejects another kind of reference.
     pub(crate) fn branch(&self) -> Result<BranchName, PushError> {
         let name =
             self.name.strip_prefix("refs/heads/").ok_or_else(|| PushError::refused("only branches can be pushed"))?;

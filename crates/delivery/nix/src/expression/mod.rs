@@ -32,7 +32,7 @@ pub(crate) struct Writer<'a> {
     pub(crate) locked: LockFile,
     /// The local flakes used in this run, by URL.
     local: BTreeMap<String, FlakeMetadata>,
-    /// The expression for the program `icefield`, once that is in the store.
+    /// The expression for the `icefield` binary, once that is in the store.
     icefield_binary: Option<String>,
     /// The local files and directories that the current expression imports in full.
     pub(crate) sources: Vec<PathBuf>,

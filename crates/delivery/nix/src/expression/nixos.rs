@@ -33,7 +33,7 @@ impl Writer<'_> {
     /// The directory with the modules of a service.
     pub(crate) const MODULES: &'static str = "modules";
 
-    /// Returns the files for a NixOS container. The result has the program `init`.
+    /// Returns the files for a NixOS container. The result has the `init` binary.
     pub(crate) fn container(
         &mut self,
         what: &str,
@@ -101,7 +101,7 @@ impl Writer<'_> {
         Ok((emitted.into_iter().map(|file| (file.path, file.text)).collect(), arguments))
     }
 
-    /// Returns the expression for `{ path, system }` of the program `icefield`.
+    /// Returns the expression for `{ path, system }` of the `icefield` binary.
     fn icefield_binary(&mut self) -> Result<String, NixError> {
         if let Some(known) = &self.icefield_binary {
             return Ok(known.clone());

@@ -74,7 +74,7 @@ fn expressions_read_nothing_outside_of_their_directory() {
         let copies = Command::new("grep").args(["-rl", "hunter2"]).arg(project.directory.path().join("store")).output();
         assert_eq!(String::from_utf8_lossy(&copies.unwrap().stdout), "", "{case}");
     }
-    // The user can allow what was refused above.
+    // The user can allow what was rejected above.
     project.impure = true;
     for case in &cases[..5] {
         let error = project.service(nix(case.clone())).unwrap_err();

@@ -46,7 +46,7 @@ impl ClockCheck {
         Ok(())
     }
 
-    /// Returns the time of the first server that answers, to the second.
+    /// Returns the time of the first server that responds, to the second.
     pub async fn server_time(&self) -> Option<Timestamp> {
         let http = Http::new(HttpOptions::default(), Some(clockless_config(self.authority, self.earliest))).client();
         for server in &self.servers {

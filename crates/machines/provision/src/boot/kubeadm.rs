@@ -39,7 +39,7 @@ impl KubeadmRun<'_> {
     pub(super) fn once(&self, data: &Path) -> io::Result<bool> {
         let done = data.join("kubeadm.done");
         let file = data.join("kubeadm.yaml");
-        // A second `join` would be refused, because the node exists. A second `init` only does what is left.
+        // A second `join` would be rejected, because the node exists. A second `init` only does what is left.
         if done.exists() || self.kubernetes.control_plane.is_none() && Path::new(KUBELET_CONF).exists() {
             return Ok(false);
         }

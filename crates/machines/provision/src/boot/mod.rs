@@ -33,7 +33,7 @@ use crate::system::{Context as _, now, read_small};
 pub struct Boot {
     /// The seed file; `None` to try all seed sources.
     pub seed: Option<PathBuf>,
-    /// The agent's directory.
+    /// The agent's data directory.
     pub data: PathBuf,
     /// The address for replicas; `None` for that of the seed, or else the one that leads to the servers.
     pub address: Option<IpAddr>,
@@ -206,7 +206,7 @@ impl Boot {
     async fn join(&self, directory: &Path, seed: &Seed, token: &JoinToken) -> Result<(), BootError> {
         if self.configures_host {
             let check = ClockCheck { servers: seed.servers.clone(), authority: token.authority(), earliest: seed.made };
-            // If no server answers, joining fails as well, and says why.
+            // If no server responds, joining fails as well, and says why.
             let _ = check.correct().await;
         }
         fs::create_dir_all(directory).context(format_args!("create {}", directory.display()))?;
@@ -245,7 +245,7 @@ impl Boot {
         self.data.join("boot.json")
     }
 
-    /// Reads the record. Without one, the identity alone decides what happens, so a damaged one is ignored.
+    /// Reads the record. Without one, the identity alone decides what happens, so a corrupt one is ignored.
     fn record(&self) -> BootRecord {
         let json = read_small(&self.record_file(), 4 << 10).ok().flatten();
         json.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default()

@@ -21,7 +21,7 @@ pub(super) struct SeedSources {
     credential: Option<PathBuf>,
     /// The file that cloud-init writes.
     file: PathBuf,
-    /// The copy in the agent's directory, which is the only disk of a machine that boots by network.
+    /// The copy in the agent's data directory, which is the only disk of a machine that boots by network.
     copy: PathBuf,
     /// The URL of the seed, and the seed's id at its end.
     url: Option<(String, String)>,
@@ -86,7 +86,7 @@ async fn fetch(url: &str) -> io::Result<Seed> {
     Seed::parse(&json).map_err(io::Error::other)
 }
 
-/// Returns the URL and the id in a text with [`Seed::kernel_parameter`]; `None` if it has no URL of a seed.
+/// Returns the URL and the id in a string with [`Seed::kernel_parameter`]; `None` if it has no URL of a seed.
 fn seed_url(text: &str) -> Option<(String, String)> {
     let word = text
         .split_whitespace()

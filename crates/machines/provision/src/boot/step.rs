@@ -20,7 +20,7 @@ pub(super) struct Membership {
 }
 
 impl Membership {
-    /// Reads the identity in the agent's directory; `None` if there is none.
+    /// Reads the identity in the agent's data directory; `None` if there is none.
     pub(super) fn read(data: &Path, token: &JoinToken) -> Result<Option<Self>, IdentityError> {
         let directory = IdentityDirectory::new(data);
         Ok(directory.load()?.and_then(|content| {

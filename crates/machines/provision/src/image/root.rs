@@ -16,7 +16,7 @@ const ASSEMBLE: &str = include_str!("assemble.sh");
 pub struct RootImage<'a> {
     /// The root file system: a tar archive, compressed or not, or a directory. It needs systemd, udev and a kernel with its initrd.
     pub root: &'a Path,
-    /// The program `icefield` for the machines.
+    /// The `icefield` binary for the machines.
     pub program: &'a Path,
     /// The time synchronization files, with paths relative to `/etc`. Units among them are enabled.
     pub time: &'a [(String, String)],

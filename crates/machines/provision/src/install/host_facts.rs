@@ -13,7 +13,7 @@ use super::replace::TIMER;
 use super::{AGENT_DATA, PACKAGED, PROGRAM, SERVER_DATA, Shell, Unit, nixos};
 use crate::system::Context as _;
 
-/// The program that is to be installed.
+/// The binary that is to be installed.
 #[derive(Debug, Clone)]
 pub struct Program {
     /// Its file on this machine.
@@ -23,7 +23,7 @@ pub struct Program {
 }
 
 impl Program {
-    /// Reads the program in a file.
+    /// Reads the binary in a file.
     ///
     /// # Errors
     /// It cannot be read.
@@ -71,7 +71,7 @@ pub struct HostFacts {
     pub is_nixos: bool,
     /// The hash of [`PROGRAM`], if it exists.
     pub installed: Option<String>,
-    /// The hash of the program of a package manager, if there is one.
+    /// The hash of the binary of a package manager, if there is one.
     pub packaged: Option<String>,
     /// The units that run [`PROGRAM`].
     pub units: Vec<&'static str>,
@@ -91,9 +91,9 @@ pub struct HostFacts {
     pub node_token: Option<TokenId>,
     /// The CAs that the node trusts.
     pub node_bundle: Option<Bundle>,
-    /// True if it has the program `nft`.
+    /// True if it has the `nft` binary.
     pub has_nft: bool,
-    /// The hashes of the files of those units that run, and whose program has not been replaced since their start.
+    /// The hashes of the files of those units that run, and whose binary has not been replaced since their start.
     pub(super) running: Vec<String>,
     /// True if an upgrade is neither confirmed nor undone yet.
     pub is_upgrading: bool,
@@ -103,7 +103,7 @@ impl HostFacts {
     /// Gathers the facts of a machine without changing it.
     ///
     /// # Errors
-    /// It cannot be reached, or not as root.
+    /// It is unreachable, or not as root.
     pub fn of(shell: &Shell) -> io::Result<Self> {
         let server = Unit::SERVER;
         let agent = Unit::AGENT;

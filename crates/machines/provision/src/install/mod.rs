@@ -15,13 +15,13 @@ pub use self::shell::{InvalidSshUrl, Shell, SshTarget};
 pub use self::host_facts::{Program, HostFacts};
 pub use self::unit::Unit;
 
-/// The path of the installed program.
+/// The path of the installed binary.
 pub const PROGRAM: &str = "/usr/local/bin/icefield";
-/// The path of a program that a package manager has installed.
+/// The path of a binary that a package manager has installed.
 const PACKAGED: &str = "/usr/bin/icefield";
-/// The server's directory.
+/// The server's data directory.
 pub const SERVER_DATA: &str = "/var/lib/icefield/server";
-/// The agent's directory.
+/// The agent's data directory.
 pub const AGENT_DATA: &str = "/var/lib/icefield/agent";
 /// The server's port.
 pub const SERVER_PORT: u16 = 7700;

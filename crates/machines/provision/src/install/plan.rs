@@ -27,11 +27,11 @@ pub struct Installation {
     pub agent: bool,
     /// True if its node must join again, because the cluster no longer accepts its certificate.
     pub rejoins: bool,
-    /// True if it has a server that is no member of the cluster, and must never start with its present data again.
+    /// True if it has a server that is no member of the cluster, and must never start with its current data again.
     pub retires_server: bool,
     /// The URLs of the cluster's servers, without spaces, `%` and `$`.
     pub servers: Vec<String>,
-    /// The program.
+    /// The binary.
     pub program: Program,
 }
 
@@ -40,7 +40,7 @@ pub struct Installation {
 pub enum Step {
     /// Stops and disables the server and its git endpoint, and renames the server's data directory.
     RetireServer,
-    /// Copies the program.
+    /// Copies the binary.
     CopyProgram,
     /// Creates the server's user.
     CreateUser,
@@ -98,7 +98,7 @@ impl Installation {
     /// Executes a step. `first` is required for the first start of a unit.
     ///
     /// # Errors
-    /// The machine cannot be reached, or the step fails there.
+    /// The machine is unreachable, or the step fails there.
     pub fn take(&self, step: &Step, shell: &Shell, first: Option<FirstStart>) -> io::Result<()> {
         if self.is_nixos && *step == Step::CopyProgram {
             nixos::copy_closure(&self.program, shell)?;

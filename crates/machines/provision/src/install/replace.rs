@@ -15,7 +15,7 @@ pub(super) const TIMER: &str = "icefield-upgrade";
 pub struct Replacement {
     /// The machine.
     pub shell: Shell,
-    /// The units that run the program.
+    /// The units that run the binary.
     pub units: Vec<&'static str>,
 }
 
@@ -26,7 +26,7 @@ impl Replacement {
     /// It does not arrive, or does not run there. Nothing has changed then.
     pub fn stage(&self, program: &Program) -> io::Result<()> {
         program.stage(&self.shell)?;
-        // While the timer of an interrupted upgrade runs, the last good program is the previous one already.
+        // While the timer of an interrupted upgrade runs, the last good binary is the previous one already.
         self.shell
             .run(&format!(
                 "systemctl -q is-active {TIMER}.timer || [ {PROGRAM} -ef {PROGRAM}.previous ] ||
@@ -38,7 +38,7 @@ impl Replacement {
     /// Restarts the units with the staged binary. Rolls back after `limit` unless [`confirm`](Self::confirm) is called.
     ///
     /// # Errors
-    /// The machine cannot be reached, or a step fails.
+    /// The machine is unreachable, or a step fails.
     pub fn switch(&self, limit: Duration) -> io::Result<()> {
         let script = format!(
             "systemctl stop {TIMER}.timer 2>/dev/null || true
@@ -55,7 +55,7 @@ impl Replacement {
     /// Returns the units' PIDs as one string, which changes whenever one restarts; `None` if one is not running.
     ///
     /// # Errors
-    /// The machine cannot be reached.
+    /// The machine is unreachable.
     pub fn processes(&self) -> io::Result<Option<String>> {
         let ids = self.shell.run(&format!("systemctl show -P MainPID {}", self.units.join(" ")))?;
         Ok(ids.split_whitespace().all(|id| id != "0").then_some(ids))
@@ -73,10 +73,10 @@ impl Replacement {
         self.shell.run(&script).map(drop)
     }
 
-    /// Restarts the units with the program that they had before [`switch`](Self::switch).
+    /// Restarts the units with the binary that they had before [`switch`](Self::switch).
     ///
     /// # Errors
-    /// The machine cannot be reached, or a step fails.
+    /// The machine is unreachable, or a step fails.
     pub fn roll_back(&self) -> io::Result<()> {
         self.shell.run(&format!("systemctl stop {TIMER}.timer 2>/dev/null || true\n{}", self.undo())).map(drop)
     }

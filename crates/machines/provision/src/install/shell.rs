@@ -49,7 +49,7 @@ pub enum Shell {
     Local,
     /// On another one.
     Ssh {
-        /// The SSH program with its options.
+        /// The SSH binary with its options.
         command: Vec<String>,
         /// The machine.
         target: SshTarget,
@@ -60,7 +60,7 @@ impl Shell {
     /// Runs a script, and returns its output. Other users of both machines can see the script, so it must hold no secret.
     ///
     /// # Errors
-    /// The machine cannot be reached, or the script fails. The error has its messages.
+    /// The machine is unreachable, or the script fails. The error has its messages.
     pub fn run(&self, script: &str) -> io::Result<String> {
         self.run_on(script, Stdio::null())
     }

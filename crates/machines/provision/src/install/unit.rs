@@ -66,7 +66,7 @@ const UNITS: &str = "/etc/systemd/system";
 
 const ONLINE: &str = "Wants=network-online.target\nAfter=network-online.target time-sync.target";
 
-/// A unit of systemd for a server, a git endpoint or an agent.
+/// A systemd unit for a server, a git endpoint or an agent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Unit {
     /// Its name, without `.service`.

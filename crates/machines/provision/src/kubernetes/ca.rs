@@ -26,7 +26,7 @@ use crate::system::{Context as _, now};
 /// ```text
 /// CA.json  the certificate and its key
 /// token.json      the newest bootstrap token
-/// admin.conf      a kubeconfig with all rights
+/// admin.conf      a kubeconfig with all permissions
 /// ```
 #[derive(Serialize, Deserialize)]
 pub struct KubernetesCa {
@@ -52,7 +52,7 @@ impl BootstrapToken {
     /// The age up to which a token goes into new seeds.
     const MAX_REUSE_AGE: Millis = Millis::new(Self::TTL_HOURS * 3_600_000 / 2);
 
-    /// Returns true if a text has the form of a token.
+    /// Returns true if a string has the form of a token.
     pub fn is_valid(text: &str) -> bool {
         let is_plain = |part: &str| part.bytes().all(|letter| letter.is_ascii_lowercase() || letter.is_ascii_digit());
         text.split_once('.')
@@ -74,7 +74,7 @@ impl KubernetesCa {
     /// Reads the CA in `directory`; `None` if there is none.
     ///
     /// # Errors
-    /// It is damaged.
+    /// It is corrupt.
     pub fn read(directory: &Path) -> io::Result<Option<Self>> {
         let path = directory.join("authority.json");
         if !path.exists() {
@@ -84,7 +84,7 @@ impl KubernetesCa {
         Ok(Some(Self { directory: directory.into(), ..read.context(format_args!("read {}", path.display()))? }))
     }
 
-    /// Makes a CA for ten years in `directory`.
+    /// Creates a CA for ten years in `directory`.
     ///
     /// # Errors
     /// It cannot be written.
@@ -107,7 +107,7 @@ impl KubernetesCa {
     /// Returns the hash of the public key, by which kubeadm recognises the cluster.
     ///
     /// # Errors
-    /// The key is damaged.
+    /// The key is corrupt.
     pub fn hash(&self) -> io::Result<String> {
         let hash = ring::digest::digest(&ring::digest::SHA256, &self.key_pair()?.subject_public_key_info());
         Ok(format!("sha256:{}", HEXLOWER.encode(hash.as_ref())))
@@ -140,7 +140,7 @@ impl KubernetesCa {
     /// the control plane must carry it.
     ///
     /// # Errors
-    /// The control plane cannot be reached.
+    /// The control plane is unreachable.
     pub fn token(&self, running: Option<&Kubectl>) -> io::Result<BootstrapToken> {
         let path = self.directory.join("token.json");
         let known = fs::read(&path).ok().and_then(|json| serde_json::from_slice::<BootstrapToken>(&json).ok());

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use crate::system::{Context as _, run, run_with};
 
-/// The program `kubectl` with the kubeconfig of one cluster. The user's present context is never used: it may be another cluster.
+/// The `kubectl` binary with the kubeconfig of one cluster. The user's current context is never used: it may be another cluster.
 #[derive(Debug, Clone)]
 pub struct Kubectl {
     /// The kubeconfig.
@@ -26,7 +26,7 @@ impl Kubectl {
     /// Returns all nodes, each with true unless its kubelet has stopped reporting.
     ///
     /// # Errors
-    /// The API server does not answer.
+    /// The API server is unreachable.
     pub fn nodes(&self) -> io::Result<BTreeMap<String, bool>> {
         const COLUMNS: &str =
             r#"jsonpath={range .items[*]}{.metadata.name} {.status.conditions[?(@.type=="Ready")].status}{"\n"}{end}"#;
@@ -54,7 +54,7 @@ impl Kubectl {
     /// Marks nodes schedulable again.
     ///
     /// # Errors
-    /// The API server does not answer.
+    /// The API server is unreachable.
     pub fn uncordon(&self, nodes: &[Name]) -> io::Result<()> {
         self.on_nodes(&["uncordon"], nodes)
     }
@@ -62,7 +62,7 @@ impl Kubectl {
     /// Deletes nodes.
     ///
     /// # Errors
-    /// The API server does not answer.
+    /// The API server is unreachable.
     pub fn delete(&self, nodes: &[Name]) -> io::Result<()> {
         self.on_nodes(&["delete", "node", "--ignore-not-found"], nodes)
     }

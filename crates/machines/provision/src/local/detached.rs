@@ -39,7 +39,7 @@ impl Detached {
         Self { files: directory.join(name) }
     }
 
-    /// Returns its process id; `None` if it does not run.
+    /// Returns its PID; `None` if it does not run.
     pub fn pid(&self) -> Option<i32> {
         let json = read_small(&self.files.with_added_extension("process"), 1 << 10).ok()??;
         let recorded: ProcessIdentity = serde_json::from_slice(&json).ok()?;

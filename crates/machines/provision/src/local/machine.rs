@@ -26,9 +26,9 @@ pub enum SeedForm {
     Kernel,
     /// A URL as the DMI serial number.
     Serial,
-    /// A credential of systemd in an SMBIOS string.
+    /// A systemd credential in an SMBIOS string.
     Smbios,
-    /// A credential of systemd in QEMU's firmware configuration.
+    /// A systemd credential in QEMU's firmware configuration.
     FwCfg,
 }
 
@@ -60,7 +60,7 @@ pub struct MachineSettings {
     pub form: SeedForm,
     /// True if it is emulated, and does not use KVM.
     pub emulated: bool,
-    /// Further arguments for QEMU.
+    /// Additional arguments for QEMU.
     pub arguments: Vec<String>,
 }
 

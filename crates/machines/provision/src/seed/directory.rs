@@ -12,7 +12,7 @@ use crate::system::{Context as _, read_small};
 ///
 /// ```text
 /// known_hosts             the host keys of all machines, for SSH
-/// NAME/seed.json          the seed, also for the credential of systemd
+/// NAME/seed.json          the seed, also for the systemd credential
 /// NAME/user-data          the seed for a cloud
 /// NAME/cidata.img         the seed as a volume
 /// NAME/boot-word          the seed's URL, for the kernel's command line or the DMI serial number

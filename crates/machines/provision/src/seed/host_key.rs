@@ -35,8 +35,8 @@ impl std::fmt::Debug for HostKey {
     }
 }
 
-/// Returns the public keys in a text with one on each line; `None` if there is none, or if a line is something else, such as a
-/// part of a private key.
+/// Returns the public keys in a string with one on each line; `None` if there is none, or if a line is something else, such as a part of a
+/// private key.
 pub fn authorized_keys(text: &str) -> Option<Vec<String>> {
     let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
     let keys = lines.map(|line| PublicKey::from_openssh(line).is_ok().then(|| line.to_owned()));

@@ -25,7 +25,7 @@ pub use self::network::{Interface, InvalidInterface, Network};
 pub use self::server::serve;
 use crate::kubernetes::BootstrapToken;
 
-/// The name of the credential of systemd that holds a seed.
+/// The name of the systemd credential that holds a seed.
 pub const CREDENTIAL: &str = "icefield.seed";
 /// The file that cloud-init writes the seed to.
 pub const SEED_FILE: &str = "/etc/icefield/seed.json";
@@ -80,7 +80,7 @@ pub enum InvalidSeed {
         /// Its column.
         column: usize,
     },
-    /// Its token is damaged.
+    /// Its token is corrupt.
     #[error(transparent)]
     Token(#[from] InvalidToken),
     /// A field has a value that cannot be used.
@@ -89,14 +89,14 @@ pub enum InvalidSeed {
 }
 
 impl Seed {
-    /// The largest size of a seed, in bytes.
+    /// The maximum size of a seed, in bytes.
     pub const MAX_SIZE: usize = 64 << 10;
     const ID_BYTES: usize = 16;
 
     /// Creates a seed with a new id. One for a named `node` also gets a new host key.
     ///
     /// # Errors
-    /// The system has no random numbers.
+    /// The system random number generator fails.
     pub fn new(node: Option<Name>, servers: Vec<String>, token: &JoinToken) -> io::Result<Self> {
         Self::with_token(node, servers, token.reveal())
     }
@@ -104,7 +104,7 @@ impl Seed {
     /// Creates the seed of a Kubernetes machine, with a new id and a new host key. `endpoint` is `HOST:PORT`.
     ///
     /// # Errors
-    /// The system has no random numbers.
+    /// The system random number generator fails.
     pub fn for_kubernetes(node: Name, endpoint: &str, token: String, kubernetes: KubernetesSeed) -> io::Result<Self> {
         Ok(Self {
             kubernetes: Some(kubernetes),
@@ -166,7 +166,7 @@ impl Seed {
     /// Parses the join token.
     ///
     /// # Errors
-    /// It is damaged.
+    /// It is corrupt.
     pub fn join_token(&self) -> Result<JoinToken, InvalidToken> {
         self.token.parse()
     }

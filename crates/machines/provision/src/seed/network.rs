@@ -26,7 +26,7 @@ pub struct Network {
 #[serde(try_from = "String")]
 pub struct Interface(String);
 
-/// The error for a text that cannot name an interface.
+/// The error for a string that cannot name an interface.
 #[derive(Debug, thiserror::Error)]
 #[error("an interface name must be 1 to 15 letters, digits, '.', '_' or '-'")]
 pub struct InvalidInterface;

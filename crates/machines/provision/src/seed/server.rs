@@ -1,8 +1,7 @@
 //! The HTTP server for the seeds of a directory.
 //!
-//! `GET /ID/FILE` returns a file of NoCloud or `seed.json`. `DELETE /ID/` says that the machine has joined: every program on it can
-//! read the URL in `/proc/cmdline`, so from then on the seed is no longer handed out. A seed that many machines share stays
-//! until its token expires.
+//! `GET /ID/FILE` returns a file of NoCloud or `seed.json`. `DELETE /ID/` says that the machine has joined: every program on it can read
+//! the URL in `/proc/cmdline`, so from then on the seed is no longer served. A seed that many machines share stays until its token expires.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -37,7 +36,7 @@ const LIMITS: Limits = Limits {
 /// The time after which the directory is read again, for seeds that were written since.
 const REFRESH: Duration = Duration::from_secs(1);
 
-/// The seeds that are handed out.
+/// The seeds that are served.
 struct SeedServer {
     directory: SeedDirectory,
     index: Mutex<SeedIndex>,
@@ -51,7 +50,7 @@ struct SeedIndex {
     next: Option<Instant>,
 }
 
-/// Hands out the seeds of `directory` until `end` completes. Seeds can be added and deleted meanwhile.
+/// Serves the seeds of `directory` until `end` completes. Seeds can be added and deleted meanwhile.
 ///
 /// # Errors
 /// The directory cannot be read.

@@ -69,7 +69,7 @@ impl Terraform {
     /// Locks `directory`, which only its owner can read. `variables` are Terraform input variables.
     ///
     /// # Errors
-    /// The directory cannot be made, or is in use.
+    /// The directory cannot be created, or is in use.
     pub fn open(
         program: PathBuf,
         directory: &Path,
@@ -93,7 +93,7 @@ impl Terraform {
     /// Writes a state's configuration and the values from the main state, and installs its providers if they have changed.
     ///
     /// # Errors
-    /// A provider or the backend cannot be reached.
+    /// A provider or the backend is unreachable.
     pub fn configure(&self, state: &str, configuration: &str, shared: Option<&Value>) -> Result<(), TerraformError> {
         let directory = self.directory(state);
         fs::create_dir_all(directory.join(".terraform"))?;
@@ -123,7 +123,7 @@ impl Terraform {
     /// Plans a state, and saves the plan for [`Terraform::apply`]. The resources in `replace` are recreated.
     ///
     /// # Errors
-    /// The configuration is refused, the state is locked, or a cloud does not answer.
+    /// The configuration is rejected, the state is locked, or a cloud is unreachable.
     pub fn plan(&self, state: &str, replace: &[String]) -> Result<Plan, TerraformError> {
         let replace: Vec<String> = replace.iter().map(|address| format!("-replace={address}")).collect();
         let mut arguments = vec!["plan", "-json", "-input=false", "-out", PLAN];

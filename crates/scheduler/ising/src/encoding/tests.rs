@@ -7,7 +7,7 @@ use crate::repair::Repair;
 
 const NONE: Penalties = Penalties { one_hot: 0.0, load: 0.0 };
 
-/// Returns three nodes with room for 10 each, and one service with a replica of each need.
+/// Returns three nodes with capacity for 10 each, and one service with a replica of each need.
 fn fleet(needs: &[i64], start: &[Option<u32>]) -> Problem {
     Problem {
         resources: vec![Resource { transient: false, load_weight: 0, fills: true }],

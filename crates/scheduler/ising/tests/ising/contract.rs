@@ -46,7 +46,7 @@ pub(crate) fn solve(
     solver.improve(problem, start, &effort, &mut |_| ()).unwrap()
 }
 
-/// Returns by how much capacities are exceeded and other rules are broken, and the cost.
+/// Returns by how much capacities are exceeded and other rules are violated, and the cost.
 pub(crate) fn verdict(problem: &Problem, layout: &[Option<u32>]) -> (i64, i64, Cost) {
     let (cost, violations) = evaluate(problem, layout).unwrap();
     let sum = |capacity: bool| {

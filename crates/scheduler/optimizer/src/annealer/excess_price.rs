@@ -1,6 +1,6 @@
 use crate::State;
 
-/// The share of the search after which capacities may no longer be exceeded.
+/// The fraction of the search after which capacities may no longer be exceeded.
 const END: f64 = 0.92;
 
 /// The initial price for exceeding a capacity by the average need of a replica, as a multiple of the initial temperature.
@@ -20,7 +20,7 @@ const RISE: f64 = 1.03;
 pub(super) struct ExcessPrice {
     /// The price for exceeding a capacity by an average need; `None` while no capacity may be exceeded.
     price: Option<f64>,
-    /// The share of the search at which the price is checked next.
+    /// The fraction of the search at which the price is checked next.
     next_check: f64,
     /// True if, since the last check, any layout exceeded capacities by no more than the best one does.
     was_acceptable: bool,
@@ -50,7 +50,7 @@ impl ExcessPrice {
         self.was_acceptable |= is_acceptable;
     }
 
-    /// Updates the price. `spent` is the spent share of the search. Returns true if capacities may no longer be exceeded.
+    /// Updates the price. `spent` is the spent fraction of the search. Returns true if capacities may no longer be exceeded.
     pub(super) fn update(&mut self, spent: f64, state: &mut State<'_>) -> bool {
         let Some(price) = self.price else { return false };
         if spent >= END {

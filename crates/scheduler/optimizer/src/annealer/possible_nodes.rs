@@ -1,7 +1,7 @@
 use crate::model::{Model, NO_NODE};
 use crate::random::Random;
 
-/// The most pairs of a kind and a node that are checked. That takes a few hundredths of a second.
+/// The maximum number of pairs of a kind and a node that are checked. That takes a few hundredths of a second.
 const MAX_PAIRS: usize = 1 << 22;
 
 /// The nodes that could hold a replica of each kind that did not start there, whatever else moves away. Replicas that

@@ -14,7 +14,7 @@ const CANDIDATE_NODES: usize = 64;
 struct Goal {
     /// The quality of the layout before.
     quality: Quality,
-    /// The most that the cost may rise.
+    /// The maximum amount that the cost may rise.
     max_rise: f64,
     /// True if the rearrangement places a replica that was unplaced.
     is_new: bool,

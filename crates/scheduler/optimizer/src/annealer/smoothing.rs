@@ -8,24 +8,24 @@ const SMALL_REPLICA_DENSITY: usize = 100;
 const INITIAL_WIDTH: f64 = 0.4;
 const FINAL_WIDTH: f64 = 0.005;
 
-/// The share of the search after which only the true cost counts.
+/// The fraction of the search after which only the true cost counts.
 const END: f64 = 0.9;
 
 /// The number of times in the whole search that the width is set.
 const UPDATES: f64 = 200.0;
 
-/// The height of the parabola at the capacity, as a multiple of that at the comfort.
+/// The height of the parabola at the capacity, as a multiple of that at the soft capacity.
 const BARRIER: f32 = 8.0;
 
-/// The most that the parabolas may cover, as a multiple of the load that is left to save. Wider ones would only cause moves.
+/// The maximum amount that the parabolas may cover, as a multiple of the load that is left to save. Wider ones would only cause moves.
 const REACH: f64 = 10.0;
 
 /// An addition to the cost that rounds off its kinks, for nodes with many small replicas.
 ///
-/// Small replicas fill a node exactly to its comfort. Then a replica that comes costs its full weight and one that leaves saves
+/// Small replicas fill a node exactly to its soft capacity. Then a replica that comes costs its full weight and one that leaves saves
 /// nothing, so load no longer passes through the node to others, and single changes find no way down. Here a parabola replaces the kink
-/// within a width that shrinks during the search (Nesterov, "Smooth minimization of non-smooth functions", 2005). Another one
-/// makes the end of a capacity expensive, so that it goes to the replicas that save most.
+/// within a width that shrinks during the search (Nesterov, "Smooth minimization of non-smooth functions", 2005). Another one makes the end
+/// of a capacity expensive, so that it goes to the replicas that save most.
 #[derive(Debug)]
 pub(super) struct Smoothing {
     /// The width and the factor of the parabola, by node and resource. Empty while only the true cost counts.
@@ -48,7 +48,7 @@ impl Smoothing {
         Some(Self { parabolas: Vec::new(), sizes: model.kind_of.iter().map(size).collect(), next_update: 0.0 })
     }
 
-    /// Sets the width. `spent` is the spent share of the search.
+    /// Sets the width. `spent` is the spent fraction of the search.
     pub(super) fn update(&mut self, spent: f64, state: &State<'_>) {
         if spent < self.next_update {
             return;

@@ -4,17 +4,17 @@ use crate::random::Random;
 /// The initial fraction of the search that is greedy descent.
 const DESCENT: f64 = 0.03;
 
-/// The initial temperature, as a multiple of the average cost of a change for the worse.
+/// The initial temperature, as a multiple of the average cost of a worsening change.
 const HOT: f64 = 12.0;
 
-/// The initial temperature while capacities may be exceeded. Less is needed, since fewer changes are refused.
+/// The initial temperature while capacities may be exceeded. Less is needed, since fewer changes are rejected.
 const EXCESS_HOT: f64 = 4.0;
 
 /// The initial temperature of later cycles, as a share of that of the first. There are later cycles only if the length of the search is unknown.
 const REHEAT: f64 = 0.3;
 
-/// The temperature down to which a cycle cools slowly, as a share of the average cost of a change for the worse. Below it,
-/// little changes but the cheapest moves.
+/// The temperature down to which a cycle cools slowly, as a share of the average cost of a worsening change. Below it, little changes but
+/// the cheapest moves.
 const COOL: f64 = 5e-3;
 
 /// The share of a cycle in which it cools slowly. In the rest it cools fast, until it is cold.
@@ -36,7 +36,7 @@ pub(super) struct Temperature {
     now: f64,
     /// The temperature at the start of the current cycle.
     top: f64,
-    /// The average cost of a change for the worse.
+    /// The average cost of a worsening change.
     common: f64,
     cycle: u32,
     movable: f64,
@@ -65,7 +65,7 @@ impl Temperature {
         self.now
     }
 
-    /// Updates the temperature. `spent` is the spent share of the search, if known. Returns true if a new cycle must begin.
+    /// Updates the temperature. `spent` is the spent fraction of the search, if known. Returns true if a new cycle must begin.
     pub(super) fn update(&mut self, spent: Option<f64>, steps: u64) -> bool {
         let (cycle, within) = match spent {
             Some(spent) if spent < DESCENT => (0, 0.0),
@@ -105,7 +105,7 @@ impl Temperature {
         (self.expected / self.movable / STEPS).min(1.0)
     }
 
-    /// Begins a cycle. The temperature is derived from the average cost of random changes for the worse.
+    /// Begins a cycle. The temperature is derived from the average cost of random worsening changes.
     pub(super) fn begin(&mut self, state: &State<'_>, movable: &[u32], allows_excess: bool, random: &mut Random) {
         let mut sum = 0.0;
         let mut count = 0;

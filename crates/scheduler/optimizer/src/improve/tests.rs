@@ -12,7 +12,7 @@ fn found(problem: &Problem, start: &[Option<u32>], effort: &Effort<'_>) -> Impro
     improve(problem, start, effort, &mut |_| ()).unwrap()
 }
 
-/// Returns by how much capacities are exceeded and other rules are broken, and the cost.
+/// Returns by how much capacities are exceeded and other rules are violated, and the cost.
 fn quality(problem: &Problem, assignment: &[Option<u32>]) -> ((i64, i64), Cost) {
     let (cost, violations) = evaluate(problem, assignment).unwrap();
     let sum = |capacity: bool| {
@@ -22,7 +22,7 @@ fn quality(problem: &Problem, assignment: &[Option<u32>]) -> ((i64, i64), Cost) 
     ((sum(true), sum(false)), cost)
 }
 
-/// Creates two nodes with room for 5 each, and replicas with the given needs.
+/// Creates two nodes with capacity for 5 each, and replicas with the given needs.
 fn tight(replicas: [i64; 4]) -> Problem {
     let node = || Node { capacity: [5].into(), soft_capacity: [5].into(), size: 1_000_000 };
     let kind = |need| Kind { need: [need].into(), importance: need * need, ..Kind::default() };
@@ -81,7 +81,7 @@ proptest! {
 
 #[test]
 fn places_all_replicas_when_that_requires_repacking() {
-    // The replicas that need 3 and 1 are on one node, so neither node has room for the one that needs 4.
+    // The replicas that need 3 and 1 are on one node, so neither node has capacity for the one that needs 4.
     let problem = tight([4, 3, 2, 1]);
     let improved = found(&problem, &[None, Some(0), Some(1), Some(0)], &effort(1, 1, 20_000));
     assert_eq!(improved.cost, Cost { unplaced: 0, amount: 0 });

@@ -4,7 +4,7 @@ use crate::NO_DOMAIN;
 use crate::model::{Model, ServiceRules};
 
 impl State<'_> {
-    /// True if an unplaced replica can be put on the node without a new or a larger breach of a capacity or rule.
+    /// True if an unplaced replica can be put on the node without a new or a larger violation of a capacity or rule.
     pub fn admits(&self, replica: u32, node: u32) -> bool {
         let model = &*self.model;
         let kind = model.kind(replica);

@@ -1,13 +1,13 @@
 use super::State;
 
 impl State<'_> {
-    /// Returns the change in cost if `first` took the place of `second`, and `second` went on to a third node. Returns
-    /// `None` if the rules do not admit that, or if a rule binds the services of the two replicas to each other.
+    /// Returns the change in cost if `first` took the place of `second`, and `second` went on to a third node. Returns `None` if that would
+    /// violate a rule, or if a rule binds the services of the two replicas to each other.
     pub fn chain(&self, first: u32, second: u32, to: u32) -> Option<i64> {
         self.chain_if::<true>(first, second, to)
     }
 
-    /// Does the same as [`Self::chain`]. Unless it is `STRICT`, capacities may be exceeded, and the penalty counts as a cost.
+    /// Same as [`Self::chain`]. Unless it is `STRICT`, capacities may be exceeded, and the penalty counts as a cost.
     #[inline]
     pub(crate) fn chain_if<const STRICT: bool>(&self, first: u32, second: u32, to: u32) -> Option<i64> {
         let model = &*self.model;

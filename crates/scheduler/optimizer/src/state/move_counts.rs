@@ -56,7 +56,7 @@ impl MoveCounts {
         if self.services[self.greatest - 1] > 0 { -1 } else { more }
     }
 
-    /// Does the same as [`Self::change`] for changes to two different services at once.
+    /// Same as [`Self::change`] for changes to two different services at once.
     pub(crate) fn change_of_two(&self, first: (usize, i64), second: (usize, i64)) -> i64 {
         let (up, down) = if first.1 > second.1 { (first, second) } else { (second, first) };
         match (up.1, down.1) {

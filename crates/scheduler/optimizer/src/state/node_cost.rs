@@ -69,14 +69,14 @@ impl State<'_> {
         self.node_cost[node as usize] = cost;
     }
 
-    /// Returns the node's use above its comfort and its free capacity, each by resource.
+    /// Returns the node's use above its soft capacity and its free capacity, each by resource.
     #[inline]
     pub(crate) fn margins(&self, node: u32) -> (&[i64], &[i64]) {
         let own = node as usize * self.model.resources..(node as usize + 1) * self.model.resources;
         (&self.over[own.clone()], &self.free[own])
     }
 
-    /// Returns the cost of all use above the comforts.
+    /// Returns the cost of all use above the soft capacities.
     pub(crate) fn load_cost(&self) -> i64 {
         self.over.iter().zip(self.model.weight.iter().cycle()).map(|(over, weight)| weight * over.max(&0)).sum()
     }

@@ -3,7 +3,7 @@ use crate::Cost;
 /// The quality of a layout. Less is better; the fields are compared in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Quality {
-    /// The number of breaches of all rules except capacities.
+    /// The number of violations of all rules except capacities.
     pub broken: i64,
     /// The sum of all amounts above the capacities.
     pub excess: i64,

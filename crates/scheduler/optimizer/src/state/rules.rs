@@ -40,7 +40,7 @@ impl State<'_> {
         *placed = if joins { *placed + 1 } else { *placed - 1 };
     }
 
-    /// Returns the number of additional breaches and the additional cost of the service, with one more replica of it on the node.
+    /// Returns the number of additional violations and the additional cost of the service, with one more replica of it on the node.
     fn joining(&self, rules: &ServiceRules, service: usize, node: u32) -> (i64, i64) {
         let mut broken = 0;
         for limit in &rules.limits {

@@ -1,8 +1,8 @@
 use super::State;
 
 impl State<'_> {
-    /// Returns the change in cost if an unplaced replica were put on the node, without what its
-    /// [importance](crate::Kind::importance) saves. Returns `None` if the rules do not admit that.
+    /// Returns the change in cost if an unplaced replica were put on the node, without what its [importance](crate::Kind::importance)
+    /// saves. Returns `None` if that would violate a rule.
     #[inline]
     pub fn placing(&self, replica: u32, to: u32) -> Option<i64> {
         if !self.admits(replica, to) {
@@ -19,12 +19,12 @@ impl State<'_> {
         Some(cost + model.service_move * self.move_counts.change(service, i64::from(model.is_away(replica, to))))
     }
 
-    /// Returns the change in cost if a placed replica went to another node; `None` if the rules do not admit that.
+    /// Returns the change in cost if a placed replica went to another node; `None` if that would violate a rule.
     pub fn shift(&self, replica: u32, to: u32) -> Option<i64> {
         self.shift_if::<true>(replica, to)
     }
 
-    /// Does the same as [`Self::shift`]. Unless it is `STRICT`, capacities may be exceeded, and the penalty counts as a cost.
+    /// Same as [`Self::shift`]. Unless it is `STRICT`, capacities may be exceeded, and the penalty counts as a cost.
     #[inline]
     pub(crate) fn shift_if<const STRICT: bool>(&self, replica: u32, to: u32) -> Option<i64> {
         let model = &*self.model;

@@ -1,13 +1,13 @@
 use super::State;
 
 impl State<'_> {
-    /// Returns the change in cost if two placed replicas had each other's node. Returns `None` if the rules do not
-    /// admit that, or if a rule binds the services of the two replicas to each other.
+    /// Returns the change in cost if two placed replicas had each other's node. Returns `None` if that would violate a rule, or if a rule
+    /// binds the services of the two replicas to each other.
     pub fn swap(&self, first: u32, second: u32) -> Option<i64> {
         self.swap_if::<true>(first, second)
     }
 
-    /// Does the same as [`Self::swap`]. Unless it is `STRICT`, capacities may be exceeded, and the penalty counts as a cost.
+    /// Same as [`Self::swap`]. Unless it is `STRICT`, capacities may be exceeded, and the penalty counts as a cost.
     #[inline]
     pub(crate) fn swap_if<const STRICT: bool>(&self, first: u32, second: u32) -> Option<i64> {
         let model = &*self.model;
@@ -63,7 +63,7 @@ impl State<'_> {
         Some(cost)
     }
 
-    /// True if all exclusive things that the kind `joins` needs are free on the node once a replica of the kind `leaves` has left.
+    /// True if all exclusive resources that the kind `joins` needs are free on the node once a replica of the kind `leaves` has left.
     pub(super) fn has_keys(&self, joins: usize, leaves: usize, node: u32) -> bool {
         let kinds = &self.model.problem.kinds;
         let held = &self.keys[node as usize];

@@ -4,7 +4,7 @@ use super::State;
 use crate::sample::{Draw, draws, problem};
 use crate::{Problem, Rule, evaluate};
 
-/// Returns the cost by the definitions, and by how much capacities are exceeded and other rules are broken.
+/// Returns the cost by the definitions, and by how much capacities are exceeded and other rules are violated.
 fn truth(problem: &Problem, state: &State<'_>) -> (crate::Cost, (i64, i64)) {
     let (cost, violations) = evaluate(problem, &state.layout()).unwrap();
     let is_capacity = |rule: &Rule| matches!(rule, Rule::Capacity { .. });
@@ -99,7 +99,7 @@ proptest! {
     fn predicts_moves(mut draw in draws()) {
         let problem = problem(&mut draw);
         let mut state = start(&mut draw, &problem);
-        // Use mostly layouts that break nothing, since in others many changes are refused.
+        // Use mostly layouts that break nothing, since in others many changes are rejected.
         for replica in 0..problem.replicas.len() as u32 {
             if !state.is_valid() {
                 state.take(replica);

@@ -9,7 +9,7 @@ use super::state::State;
 /// The maximum number of replicas for exhaustive search, which is intractable beyond it.
 const MAX_REPLICAS: usize = 40;
 
-/// The most placements that are tried in one search.
+/// The maximum number of placements that are tried in one search.
 const STEPS: usize = 5_000;
 
 /// Places all of `missing` by trying every way to place them together with `may_move`. Returns false and leaves the state
@@ -36,7 +36,7 @@ pub(super) fn place_all(state: &mut State, missing: &[ReplicaKey], may_move: &[R
     let name = |trial: &Trial| state.world.service(trial.key.service).name.clone();
     trials.sort_by_key(|trial| (trial.choice, Reverse(trial.size), name(trial), trial.key.index));
     let mut steps = STEPS;
-    // A replica that was placed later may break a rule of an earlier one, so check all of them.
+    // A replica that was placed later may violate a rule of an earlier one, so check all of them.
     let placed =
         place_from(state, &trials, 0, None, &mut steps) && trials.iter().all(|trial| breaks_no_rule(state, trial.key));
     if !placed {
@@ -127,7 +127,7 @@ mod tests {
             demand.memory = Bytes::new(gib << 30);
             demand
         };
-        // n1 has no room for a second replica of `stays`, and n2 has room for `comes` only if it is alone there.
+        // n1 has no capacity for a second replica of `stays`, and n2 has capacity for `comes` only if it is alone there.
         let stays = on("ssd", 1, 6);
         let comes = on("hdd", 4, 1);
         fleet.add_service("stays", [stays]).put("stays/0", "n1", "one", &[]);

@@ -11,7 +11,7 @@ use super::state::State;
 /// The keys of the heaps may be outdated, but only too high, since no rule gives a node more points because another one
 /// got a replica. So a key is corrected when it comes to the top, and the top is the best as soon as its key is correct.
 ///
-/// A node that is refused for now is parked. It is put back when a rule may admit it.
+/// A node that is rejected for now is parked. It is put back when a rule may admit it.
 pub(super) enum Branch {
     /// The children are the domains of the next label.
     Domains {

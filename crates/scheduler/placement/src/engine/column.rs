@@ -109,7 +109,7 @@ impl LabelColumn {
         }
     }
 
-    /// Describes two nodes with the same value for people: `"in the same zone"`, `"on the same node"`.
+    /// Describes two nodes with the same value for display: `"in the same zone"`, `"on the same node"`.
     pub(crate) fn same_domain(&self) -> String {
         format!("{} the same {}", self.preposition(), self.label)
     }

@@ -6,7 +6,7 @@ use super::world::World;
 /// The reason why a desired replica is evicted from its node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum EvictionReason {
-    /// The replica breaks a hard rule there. The text says which one and how.
+    /// The replica violates a hard rule there. The text says which one and how.
     ViolatesRule(String),
     /// The replica was preempted by this higher-priority service.
     Preempted(ServiceId),

@@ -9,8 +9,8 @@ use crate::rules::{ExcludedNode, HardRule, NewNodeValue, Pin, Remedy, SimilarNod
 /// The number of nodes that are named as examples.
 pub(super) const EXAMPLES: usize = 3;
 
-/// Returns the rules that keep a replica of `group` off the nodes, each with the smallest change that would let one in.
-/// The node `except` is left out.
+/// Returns the rules that keep a replica of `group` off the nodes, each with the smallest change that would let one in. The node `except`
+/// is omitted.
 ///
 /// A node counts for the first rule that excludes it. The change is for the node that is nearest to taking the replica:
 /// preferably one that only this rule excludes. Otherwise the text also names what else must change there.

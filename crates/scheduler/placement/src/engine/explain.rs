@@ -24,7 +24,7 @@ pub(crate) fn explain(state: &mut State, key: ReplicaKey) -> Option<Explanation>
     let here = binding.as_ref().map(|binding| binding.node);
     let pin = group.demand.pins.get(&key.index).map(|node| Pin::new(node, &state.world));
     let mut ranked = others(state, &group, pin.as_ref(), here);
-    // The sort is stable, so the first by name wins among nodes with equal points.
+    // The sort is stable, so ties are broken by node name.
     ranked.sort_by_key(|(points, _)| Reverse(*points));
     ranked.truncate(ALTERNATIVES);
     let parts = |node: NodeId| -> Vec<ScorePart> {

@@ -14,7 +14,7 @@ use super::preempt;
 use super::state::State;
 use crate::Exclusion;
 
-/// The most domains that are tried, besides that of the best node.
+/// The maximum number of domains that are tried, besides that of the best node.
 const DOMAINS: usize = 8;
 
 /// Places all of `indexes` without preemption. Returns false, with the state unchanged, if they do not all fit.

@@ -62,7 +62,7 @@ impl Group {
         self.hard.iter().all(|rule| rule.admits(state, node))
     }
 
-    /// True if `node` takes replicas and passes all hard rules that do not depend on other replicas.
+    /// True if `node` is schedulable and passes all hard rules that do not depend on other replicas.
     pub(crate) fn passes_static_rules(&self, state: &State, node: NodeId) -> bool {
         state.world.is_open(node) && self.hard.iter().all(|rule| !rule.is_static() || rule.admits(state, node))
     }
@@ -77,7 +77,7 @@ impl Group {
             && state.world.open().iter().any(|node| may_be(node) && self.passes_static_rules(state, *node))
     }
 
-    /// Returns the node that a replica is tied to, if there is one. The id matches no node if the node is unknown.
+    /// Returns the node that a replica is pinned to, if there is one. The id matches no node if the node is unknown.
     pub(crate) fn pinned_node(&self, state: &State, index: ReplicaIndex) -> Option<NodeId> {
         let pin = self.demand.pins.get(&index)?;
         Some(state.world.find_node(pin).unwrap_or(NodeId(u32::MAX)))
@@ -106,8 +106,8 @@ impl Group {
         }
     }
 
-    /// Returns the nodes that take replicas and on which every hard rule admits one more, sorted by name. Rules that may
-    /// admit a refused node later, while more identical replicas are placed, are applied only if `all_rules` is true.
+    /// Returns the schedulable nodes and on which every hard rule admits one more, sorted by name. Rules that may admit a rejected node
+    /// later, while more identical replicas are placed, are applied only if `all_rules` is true.
     pub(crate) fn candidates(&self, state: &State, all_rules: bool) -> Vec<NodeId> {
         let mut nodes: Vec<NodeId> = state.world.open().to_vec();
         for rule in self.hard.iter().filter(|rule| all_rules || !rule.may_admit_later()) {
@@ -125,7 +125,7 @@ impl Group {
         broken.map(|rule| &**rule as &dyn HardRule)
     }
 
-    /// True if a replica that stays on `node` breaks a rule together with replicas on other nodes.
+    /// True if a replica that stays on `node` violates a rule together with replicas on other nodes.
     pub(crate) fn breaks_across_nodes(&self, state: &State, node: NodeId) -> bool {
         let spanning = self.hard.iter().filter(|rule| rule.spans_nodes() && rule.applies_to() == AppliesTo::All);
         spanning.into_iter().any(|rule| !rule.admits(state, node))

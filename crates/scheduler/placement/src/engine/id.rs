@@ -39,7 +39,7 @@ impl ResourceId {
     pub(crate) const MEMORY: Self = Self(1);
 }
 
-/// A replica that is or was wanted.
+/// A replica that is or was desired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ReplicaKey {
     pub(crate) service: ServiceId,

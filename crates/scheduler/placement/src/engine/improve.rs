@@ -24,11 +24,11 @@ pub struct Effort<'a> {
     pub threads: usize,
     /// The step budget; `None` to search until `stop` returns true. With a step budget and one thread, the search is deterministic.
     pub steps: Option<u64>,
-    /// The most replicas that may move; `None` for no limit.
+    /// The maximum number of replicas that may move; `None` for no limit.
     pub moves: Option<usize>,
     /// Returns true when the search must stop. Every thread calls it often.
     pub stop: &'a (dyn Fn() -> bool + Sync),
-    /// Returns the share of the time that is spent, from 0 to 1, if that is known. The search then settles towards the end.
+    /// Returns the fraction of the time that is spent, from 0 to 1, if that is known. The search then settles towards the end.
     pub spent: Option<&'a (dyn Fn() -> f64 + Sync)>,
 }
 
@@ -81,13 +81,13 @@ pub struct Improvement {
     pub winner: Option<&'static str>,
 }
 
-/// The result of one of the solvers that ran side by side.
+/// The result of one of the solvers that ran in parallel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SolverResult {
     /// The solver's name.
     pub solver: &'static str,
-    /// The cost of its placement, within the limit of moves; `None` if the placement was refused. A solver that found
-    /// nothing better has the cost [`Improvement::before`].
+    /// The cost of its placement, within the limit of moves; `None` if the placement was rejected. A solver that found nothing better has
+    /// the cost [`Improvement::before`].
     pub cost: Option<Cost>,
     /// The number of replicas that its placement moves, beyond what [`Engine::solve`](crate::Engine::solve) does.
     pub moves: usize,
@@ -201,7 +201,7 @@ fn pruned(
     (moves <= max).then(|| (state.layout(), state.cost()))
 }
 
-/// Changes the state to `layout` if that breaks no rule, and else leaves it unchanged. Returns true if it was changed.
+/// Changes the state to `layout` if that violates no rule, and else leaves it unchanged. Returns true if it was changed.
 pub(super) fn apply(
     state: &mut State,
     lowered: &Lowered,
@@ -256,7 +256,7 @@ fn put_if_ports_are_free(state: &mut State, key: ReplicaKey, node: NodeId) -> bo
     true
 }
 
-/// True if a replica breaks no rule where it is.
+/// True if a replica violates no rule where it is.
 pub(super) fn breaks_no_rule(state: &mut State, key: ReplicaKey) -> bool {
     let Some(group) = state.world.group_of(key).cloned() else { return false };
     let mark = state.mark();

@@ -16,7 +16,7 @@ use crate::rules::AppliesTo;
 /// Up to this many identical replicas, finding the best node for each one separately is cheaper than building a queue.
 const QUEUE_THRESHOLD: usize = 2;
 
-/// The most times that replicas which depend on other services are placed again because those have moved.
+/// The maximum number of times that replicas which depend on other services are placed again because those have moved.
 const MAX_ROUNDS: usize = 4;
 
 /// Places the pending replicas group by group, preempting lower priorities where needed. Records the reasons in `evictions`.
@@ -85,7 +85,7 @@ fn place_all(state: &mut State, pending: BTreeSet<ReplicaKey>, evictions: &mut E
     place_again(state, retries);
 }
 
-/// Tries the groups again, since later placements or evictions may have made room, until nothing changes any more.
+/// Tries the groups again, since later placements or evictions may have freed capacity, until nothing changes any more.
 fn place_again(state: &mut State, mut groups: Vec<(Arc<Group>, Vec<ReplicaIndex>)>) {
     let mut any = true;
     while std::mem::take(&mut any) {
@@ -109,7 +109,7 @@ fn place_group(state: &mut State, group: &Arc<Group>, indexes: Vec<ReplicaIndex>
     }
 }
 
-/// Does the same as [`place_group`] for as many of the replicas as possible, even if they are a gang.
+/// Same as [`place_group`] for as many of the replicas as possible, even if they are a gang.
 pub(super) fn place_each(state: &mut State, group: &Arc<Group>, indexes: Vec<ReplicaIndex>) -> Vec<ReplicaIndex> {
     for rule in &group.hard {
         rule.prepare(state);
@@ -141,7 +141,7 @@ pub(super) fn place_each(state: &mut State, group: &Arc<Group>, indexes: Vec<Rep
     left
 }
 
-/// Returns the node that a replica is tied to, if that node is known.
+/// Returns the node that a replica is pinned to, if that node is known.
 pub(super) fn pin_of(state: &State, group: &Group, index: ReplicaIndex) -> Option<NodeId> {
     state.world.find_node(group.demand.pins.get(&index)?)
 }

@@ -7,8 +7,8 @@ use super::id::{LabelId, NodeId};
 use super::state::State;
 use crate::rules::{ByDomain, Fill, SoftRule};
 
-/// The most labels with a level of their own in the tree. If a service is spread over more labels, the heaps of single
-/// nodes handle the others.
+/// The maximum number of labels with a level of their own in the tree. If a service is spread over more labels, the heaps of single nodes
+/// handle the others.
 const LEVELS: usize = 4;
 
 /// A node's score and rank. The higher score wins, then the lower rank.
@@ -128,14 +128,14 @@ impl<'a> OtherScores<'a> {
     }
 }
 
-/// Does the same as [`best_of`] by looking at each node.
+/// Same as [`best_of`] by looking at each node.
 fn best_of_all(state: &State, group: &Group) -> Option<NodeId> {
     let nodes = group.candidates(state, true);
     let mut points = vec![0; nodes.len()];
     for rule in &group.soft {
         rule.add(state, &nodes, &mut points);
     }
-    // The nodes are sorted by name, and the first wins among nodes with equal points.
+    // The nodes are sorted by name, and ties are broken by node name.
     let best = points.iter().enumerate().max_by_key(|(at, points)| (**points, Reverse(*at)))?;
     Some(nodes[best.0])
 }
@@ -146,9 +146,9 @@ pub(super) struct RulesByLevel {
     levels: Vec<Level>,
     /// The soft rules that belong to no level.
     node_soft: Vec<usize>,
-    /// The hard rules whose refusal of a node is final.
+    /// The hard rules whose rejection of a node is final.
     final_rules: Vec<usize>,
-    /// The hard rules that may admit a refused node later and that belong to no level.
+    /// The hard rules that may admit a rejected node later and that belong to no level.
     retryable: Vec<usize>,
 }
 
@@ -156,14 +156,14 @@ pub(super) struct RulesByLevel {
 struct Level {
     label: LabelId,
     soft: Vec<usize>,
-    /// The hard rules that may admit a refused domain later.
+    /// The hard rules that may admit a rejected domain later.
     gates: Vec<usize>,
 }
 
 /// The result of evaluating the hard rules for a node.
 pub(super) enum Verdict {
     Admitted,
-    /// Refused now, but possibly admitted later.
+    /// Rejected now, but possibly admitted later.
     Parked,
     Rejected,
 }

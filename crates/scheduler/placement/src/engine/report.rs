@@ -50,7 +50,7 @@ impl Report<'_> {
         self.solution.changes.push(Change { replica, kind, reason });
     }
 
-    /// Reports the removal of a replica that is not wanted.
+    /// Reports the removal of a replica that is not desired.
     fn obsolete(&mut self, id: &ReplicaId, current: &Placement) {
         let Some(before) = current.get(id) else { return };
         let service = self.state.world.find_service(&id.service).map(|service| self.state.world.service(service));
@@ -88,7 +88,7 @@ impl Report<'_> {
         }
     }
 
-    /// Reports the change to a wanted replica, if there is any.
+    /// Reports the change to a desired replica, if there is any.
     fn desired(&mut self, key: ReplicaKey, before: Option<&Assignment>) {
         let id = self.state.world.replica_id(key);
         let Some(binding) = self.state.binding(key) else {

@@ -15,7 +15,7 @@ pub(crate) struct Service {
     pub(crate) demands: Vec<Arc<Demand>>,
     /// One group for each demand, in the same order.
     pub(crate) groups: Vec<Arc<Group>>,
-    /// The wanted replicas, sorted by index.
+    /// The desired replicas, sorted by index.
     pub(crate) replicas: Vec<Replica>,
     /// The services that its rules mention.
     pub(crate) mentioned: Vec<ServiceId>,
@@ -23,7 +23,7 @@ pub(crate) struct Service {
     pub(crate) mentioned_by: Vec<ServiceId>,
 }
 
-/// A replica that is wanted.
+/// A replica that is desired.
 #[derive(Debug, Clone)]
 pub(crate) struct Replica {
     pub(crate) index: ReplicaIndex,
@@ -61,12 +61,12 @@ impl Service {
         !self.demands.is_empty()
     }
 
-    /// True if any of its replicas is tied to a node.
+    /// True if any of its replicas is pinned to a node.
     pub(crate) fn is_pinned(&self) -> bool {
         self.demands.iter().any(|demand| !demand.pins.is_empty())
     }
 
-    /// Returns the number of wanted replicas of a side.
+    /// Returns the number of desired replicas of a side.
     pub(crate) fn count(&self, side: Side) -> usize {
         match side {
             Side::All => self.replicas.len(),

@@ -20,7 +20,7 @@ pub(crate) fn settle(state: &mut State, current: &Placement, evictions: &mut Evi
         state.work_queue.port_conflicts.insert(node);
     }
     let mut suspects = suspects(state);
-    // The least important first: removing them makes room for the more important ones.
+    // The least important first: removing them frees capacity for the more important ones.
     suspects.sort_unstable_by(|a, b| b.cmp(a));
     let mut leaving = Vec::new();
     for suspect in suspects {
@@ -37,7 +37,7 @@ pub(crate) fn settle(state: &mut State, current: &Placement, evictions: &mut Evi
             }
         }
     }
-    // Later removals may have made room for replicas that were removed earlier.
+    // Later removals may have freed capacity for replicas that were removed earlier.
     for (suspect, binding, reason) in leaving.into_iter().rev() {
         let key = suspect.key;
         if reason_to_leave(state, key, binding.node, false).is_none() {
@@ -72,7 +72,7 @@ impl EvictionCandidate {
     }
 }
 
-/// Returns all replicas that may break a rule.
+/// Returns all replicas that may violate a rule.
 fn suspects(state: &State) -> Vec<EvictionCandidate> {
     let mut keys: BTreeSet<ReplicaKey> = BTreeSet::new();
     for node in &state.work_queue.nodes {

@@ -327,7 +327,7 @@ impl State {
         self.note_charge(key, node, 1);
     }
 
-    /// Does the same as [`Self::hold_transient`], but only if the replica is on `node` in the real placement. Returns true if it is.
+    /// Same as [`Self::hold_transient`], but only if the replica is on `node` in the real placement. Returns true if it is.
     pub(crate) fn hold_transient_if_current(&mut self, key: ReplicaKey, node: NodeId) -> bool {
         let replica = self.world.service(key.service).replica(key.index);
         let is_current = replica.is_some_and(|replica| replica.current_node == Some(node));

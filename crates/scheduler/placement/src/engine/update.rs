@@ -75,7 +75,7 @@ impl State {
         }
     }
 
-    /// Updates the place of a replica from `current`.
+    /// Updates the assignment of a replica from `current`.
     pub(crate) fn set_replica(&mut self, service: &ServiceName, index: ReplicaIndex, current: &Placement) {
         let Some(service) = self.world.find_service(service) else { return };
         let key = ReplicaKey { service, index };
@@ -104,7 +104,7 @@ impl State {
         Some(ports_kept(&group.demand, &group.fixed, self.ports(node), assignment))
     }
 
-    /// Places a wanted replica where `current` has it.
+    /// Places a desired replica where `current` has it.
     pub(super) fn place_as_current(&mut self, key: ReplicaKey, current: &Placement) {
         self.work_queue.unplaced.remove(&key);
         self.work_queue.outdated.remove(&key);

@@ -26,7 +26,7 @@ pub(crate) struct World {
     whole: Vec<i64>,
     /// The amounts kept in reserve, by node and then by resource.
     reserves: Vec<i64>,
-    /// The largest limit of any node, by resource.
+    /// The maximum limit of any node, by resource.
     largest: Vec<i64>,
     /// The sum of all nodes' limits, by resource.
     totals: Vec<i128>,
@@ -167,7 +167,7 @@ impl World {
         self.columns.set(id, &self.nodes[id.at()]);
     }
 
-    /// Updates the sorted nodes, the nodes that take replicas and the largest limits.
+    /// Updates the sorted nodes, the schedulable nodes and the largest limits.
     pub(crate) fn refresh(&mut self) {
         if !std::mem::take(&mut self.stale) {
             return;
@@ -319,7 +319,7 @@ impl World {
         self.tainted[node.at()]
     }
 
-    /// Returns the group of a replica; `None` if the replica is not wanted.
+    /// Returns the group of a replica; `None` if the replica is not desired.
     pub(crate) fn group_of(&self, key: ReplicaKey) -> Option<&Arc<Group>> {
         let service = self.service(key.service);
         service.replica(key.index).map(|replica| &service.groups[replica.group as usize])

@@ -10,7 +10,7 @@ pub(super) struct BalanceRule {
     need: (i64, i64),
 }
 
-/// Makes one rule for each pair of resources in the objective of which `group` needs at least one.
+/// Creates one rule for each pair of resources in the objective of which `group` needs at least one.
 pub(super) fn compile(group: &Group, world: &World) -> Vec<BalanceRule> {
     let pairs = world.objective.balance.iter().filter_map(|rule| {
         let of = world.resources.find(&rule.resource)?;
@@ -24,7 +24,7 @@ pub(super) fn compile(group: &Group, world: &World) -> Vec<BalanceRule> {
 impl BalanceRule {
     /// Returns the cost of the node if its free amounts of the two resources were smaller by `less`.
     fn cost(&self, state: &State, node: NodeId, less: (i64, i64)) -> i64 {
-        // The reserve counts as free, so add the part that the limits leave out.
+        // The reserve counts as free, so add the part that the limits omit.
         let kept = |resource: ResourceId| {
             let at = resource.at();
             state.world.whole(node)[at].saturating_sub(state.world.limits(node)[at])

@@ -7,7 +7,7 @@ pub(super) struct Capacity {
     need: i64,
 }
 
-/// Makes one rule for each resource that `group` needs.
+/// Creates one rule for each resource that `group` needs.
 pub(super) fn compile(group: &Group, world: &World) -> impl Iterator<Item = Capacity> {
     let all = world.resources.ids().map(|resource| Capacity { resource, need: group.need[resource.at()] });
     all.filter(|rule| rule.need > 0)

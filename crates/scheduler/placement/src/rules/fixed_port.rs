@@ -12,7 +12,7 @@ pub(super) struct FixedPort {
     others: Vec<PortClaim>,
 }
 
-/// Makes one rule for each port in `fixed`.
+/// Creates one rule for each port in `fixed`.
 pub(super) fn compile(fixed: &[PortClaim]) -> impl Iterator<Item = FixedPort> {
     let mut fixed = fixed.to_vec();
     fixed.sort_unstable();
@@ -69,7 +69,7 @@ impl HardRule for FixedPort {
             return Remedy::new(text, NewNodeValue::Excessive);
         }
         let owner = owner.unwrap_or_default();
-        // If other rules are broken too, the replica's other fixed ports may also have to become dynamic.
+        // If other rules are violated too, the replica's other fixed ports may also have to become dynamic.
         let more = if excluded.only_rule { 0 } else { self.others.len() };
         let can_be_dynamic = ports.free_besides(&self.others) as usize > excluded.group.dynamic as usize + more;
         let own = ports.owners(port).all(|owner| owner.service == excluded.group.service);

@@ -5,10 +5,9 @@ use crate::engine::{Group, NodeId, State, World};
 
 /// Soft rule: the emptier a node is, the better it is; for packed services, the fuller.
 ///
-/// A node's fullness is the used share of its scarcest resource. Every replica costs its own share of the node × the
-/// node's fullness × the node's size relative to the largest one, so that large and small nodes fill alike. For a
-/// packed service this is a gain. For a whole node it comes to less than one point, so it only decides between nodes
-/// that all other rules rate alike.
+/// A node's utilization is the used share of its scarcest resource. Every replica costs its own share of the node × the node's utilization
+/// × the node's size relative to the largest one, so that large and small nodes fill alike. For a packed service this is a gain. For a
+/// whole node it comes to less than one point, so it only decides between nodes that all other rules rate alike.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Fill {
     layout: Layout,
@@ -27,7 +26,7 @@ impl Fill {
         self.need.iter().zip(state.free(node)).all(|(need, free)| need <= free || *need == 0)
     }
 
-    /// Returns the node's fullness without and with the replica, and the replica's own share, in millionths.
+    /// Returns the node's utilization without and with the replica, and the replica's own share, in millionths.
     fn shares(&self, state: &State, node: NodeId) -> (i64, i64, i64) {
         let scales = state.world.scales(node);
         let amounts = state.free(node).iter().zip(state.world.limits(node)).zip(&self.need);
@@ -75,8 +74,8 @@ impl SoftRule for Fill {
 /// The limit for the shares in [`cost`], so that an overcommitted node does not overflow 64 bits.
 const MAX_SHARE: i64 = 1 << 26;
 
-/// Returns the cost of a node in billionths of a point. `full` is its fullness, `fill` the sum of its replicas' weights
-/// and `size` its relative size, all in millionths.
+/// Returns the cost of a node in billionths of a point. `full` is its utilization, `fill` the sum of its replicas' weights and `size` its
+/// relative size, all in millionths.
 fn cost(full: i64, fill: i64, size: i64) -> i64 {
     full.min(MAX_SHARE) * fill.clamp(-MAX_SHARE, MAX_SHARE) / 1000 * size / 1_000_000
 }

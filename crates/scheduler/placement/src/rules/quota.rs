@@ -10,7 +10,7 @@ pub(super) struct Quota {
     max: i64,
 }
 
-/// Makes one rule for each limit of the quota that `group` counts towards.
+/// Creates one rule for each limit of the quota that `group` counts towards.
 pub(super) fn compile(group: &Group, world: &World) -> Vec<Quota> {
     let Some(quota) = group.quota else { return Vec::new() };
     let limits = &world.quotas[quota.at()];

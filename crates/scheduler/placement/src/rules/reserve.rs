@@ -9,7 +9,7 @@ pub(super) struct ReserveUse {
     weight: Weight,
 }
 
-/// Makes one rule for each resource that `group` needs and whose reserve may be used.
+/// Creates one rule for each resource that `group` needs and whose reserve may be used.
 pub(super) fn compile(group: &Group, world: &World) -> Vec<ReserveUse> {
     let soft = world.objective.soft_reserve.iter().filter_map(|(name, weight)| {
         let resource = world.resources.find(name)?;

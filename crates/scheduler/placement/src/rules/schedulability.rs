@@ -9,7 +9,7 @@ pub(super) struct SchedulabilityRule {
     applies_to: AppliesTo,
 }
 
-/// Makes one rule for each state in which a node refuses replicas. `survives_loss` is that of the [demand](crate::Demand).
+/// Creates one rule for each state in which a node rejects replicas. `survives_loss` is that of the [demand](crate::Demand).
 pub(super) fn compile(survives_loss: bool) -> impl Iterator<Item = SchedulabilityRule> {
     use Schedulability::{Cordoned, Draining, Evicting, Full, Lost, Suspect};
     let kinds = [Lost, Evicting, Draining, Cordoned, Full, Suspect];

@@ -46,9 +46,8 @@ pub(crate) fn still_fleet() -> impl Strategy<Value = Fleet> {
     })
 }
 
-/// Generates a still fleet in which an evicted replica makes room only on its own node. In other fleets it can also
-/// make room elsewhere, for a replica that was tried before and would have to evict others in turn. The engine does
-/// that only in its next decision.
+/// Generates a still fleet in which an evicted replica frees capacity only on its own node. In other fleets it can also free capacity
+/// elsewhere, for a replica that was tried before and would have to evict others in turn. The engine does that only in its next decision.
 pub(crate) fn simple_fleet() -> impl Strategy<Value = Fleet> {
     (still_fleet(), any::<bool>()).prop_map(|(mut fleet, priorities)| {
         // A service never preempts its own other revision, so both get the same priority.

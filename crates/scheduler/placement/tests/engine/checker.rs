@@ -1,4 +1,4 @@
-//! Finds the broken rules of a placement in a slow and simple way.
+//! Finds the violated rules of a placement in a slow and simple way.
 
 mod amounts;
 mod arrival;
@@ -24,12 +24,12 @@ pub(crate) fn is_preempted(change: &Change) -> bool {
     change.reason.starts_with("preempted by ")
 }
 
-/// True if a replica that could stay is moved to make room for another one.
+/// True if a replica that could stay is moved to free capacity for another one.
 pub(crate) fn is_repacked(change: &Change) -> bool {
     change.reason == "moved to free capacity for other replicas"
 }
 
-/// Returns the wanted replicas of `service` that are placed.
+/// Returns the desired replicas of `service` that are placed.
 pub(crate) fn placed<'a>(
     fleet: &'a Fleet,
     service: &'a ServiceName,
@@ -43,7 +43,7 @@ pub(crate) fn label_of<'a>(fleet: &'a Fleet, node: &Name, label: &str) -> Option
     fleet.hosts.get(node)?.labels.get(label)
 }
 
-/// Returns every breach of a hard rule by a replica that is placed in `fleet`, whether it has just arrived or not.
+/// Returns every violation of a hard rule by a replica that is placed in `fleet`, whether it has just arrived or not.
 pub(crate) fn violations(fleet: &Fleet) -> Vec<String> {
     let mut found = Vec::new();
     for (id, at) in fleet.placement.iter() {
@@ -61,19 +61,19 @@ pub(crate) fn violations(fleet: &Fleet) -> Vec<String> {
     found
 }
 
-/// True if `node` could take `replica` as a new one without a breach that is not there already.
+/// True if `node` could take `replica` as a new one without a violation that is not there already.
 pub(crate) fn takes(fleet: &Fleet, replica: &ReplicaId, node: &Name) -> bool {
     let ready = fleet.hosts.get(node).is_some_and(|host| host.schedulability == Schedulability::Ready);
     let with = if ready { fits(fleet, replica, node) } else { None };
     with.is_some_and(|with| arrivals(fleet, &with).is_empty())
 }
 
-/// True if `node` could keep `replica` without a breach that is not there already.
+/// True if `node` could keep `replica` without a violation that is not there already.
 pub(crate) fn keeps(fleet: &Fleet, replica: &ReplicaId, node: &Name) -> bool {
     fits(fleet, replica, node).is_some()
 }
 
-/// Returns the fleet with `replica` on `node`, if that causes no new breach.
+/// Returns the fleet with `replica` on `node`, if that causes no new violation.
 fn fits(fleet: &Fleet, replica: &ReplicaId, node: &Name) -> Option<Fleet> {
     let host = fleet.hosts.get(node)?;
     let demand = demand_of(fleet, replica)?;

@@ -79,7 +79,8 @@ fn local_share(fleet: &Fleet, service: &ServiceName, other: &ServiceName) -> f64
     fleet.hosts.keys().map(|node| share(service, node).min(share(other, node))).sum()
 }
 
-/// Returns the number of pairs of replicas that share a domain. A replica without a domain counts as sharing one with every wanted replica.
+/// Returns the number of pairs of replicas that share a domain. A replica without a domain counts as sharing one with every desired
+/// replica.
 fn evenness(fleet: &Fleet, replica: &ReplicaId, demand: &Demand, label: &str) -> f64 {
     let mut domains: BTreeMap<&String, usize> = BTreeMap::new();
     let mut outside = 0;
@@ -127,8 +128,8 @@ fn imbalance(fleet: &Fleet, balance: &Balance) -> f64 {
     nodes.sum()
 }
 
-/// Returns the sum over all nodes of: fullness × the sum of the replicas' shares (negative if packed) × the node's size
-/// relative to the largest.
+/// Returns the sum over all nodes of: utilization × the sum of the replicas' shares (negative if packed) × the node's size relative to the
+/// largest.
 fn fill(fleet: &Fleet) -> f64 {
     let usable = |host: &icefield_placement::Host, resource: &str| limit(fleet, host, resource) as f64;
     let size = |host: &icefield_placement::Host| {
@@ -195,7 +196,7 @@ proptest! {
         let settled = fleet.after(&fleet.solve());
         let mut engine = settled.engine();
         if !engine.solve().changes.is_empty() {
-            // The second decision found room that the first did not, so its explanations do not describe the settled fleet.
+            // The second decision found capacity that the first did not, so its explanations do not describe the settled fleet.
             return Ok(());
         }
         for service in settled.services.keys() {

@@ -74,7 +74,7 @@ proptest! {
             if often || accepted || at % 3 == 0 {
                 solution = engine.solve();
             } else {
-                // The last solution is outdated, so none of it may be carried out.
+                // The last solution is outdated, so none of it may be applied.
                 solution.changes.clear();
             }
         }
@@ -91,7 +91,7 @@ proptest! {
         }
     }
 
-    /// For a while, all demands of a service but the first are for replicas beside its own.
+    /// For a while, all demands of a service but the first are for replicas alongside its own.
     #[test]
     fn parallel_replica_set_leaves_no_trace(fleet in fleet()) {
         let mut engine = fleet.engine();

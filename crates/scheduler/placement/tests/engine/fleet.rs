@@ -35,7 +35,7 @@ impl Fleet {
         self.engine().solve()
     }
 
-    /// Returns the fleet after `solution` was carried out.
+    /// Returns the fleet after `solution` was applied.
     pub(crate) fn after(&self, solution: &Solution) -> Self {
         let mut after = self.clone();
         for change in &solution.changes {

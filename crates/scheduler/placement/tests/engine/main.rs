@@ -1,5 +1,5 @@
-//! Tests of the engine's public interface: its properties over many small cases, checked by code that shares nothing
-//! with it, and its answers to bad input.
+//! Tests of the engine's public interface: its properties over many small cases, checked by code that shares nothing with it, and its
+//! handling of bad input.
 
 mod bad_input;
 mod bad_rules;

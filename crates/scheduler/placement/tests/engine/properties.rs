@@ -89,7 +89,7 @@ proptest! {
         let mut settled = fleet.after(&solution);
         let again = settled.solve();
         if again.unplaced.len() < solution.unplaced.len() {
-            // The second decision started from another layout and found more room.
+            // The second decision started from another layout and found more capacity.
             prop_assume!(again.changes.iter().any(|change| matches!(change.kind, ChangeKind::Place { .. })));
             return Ok(());
         }

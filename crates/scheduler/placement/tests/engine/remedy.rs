@@ -9,7 +9,7 @@ use icefield_placement::{Demand, ReplicaId};
 
 use crate::fleet::Fleet;
 
-/// Returns the fleets that result from carrying out `fix`, which was suggested for `replica`: one for each alternative in it.
+/// Returns the fleets that result from applying `fix`, which was suggested for `replica`: one for each alternative in it.
 pub(crate) fn apply(fleet: &Fleet, replica: &ReplicaId, fix: &str) -> Vec<Fleet> {
     let parts: Vec<&str> = fix.split(", and also ").collect();
     if let [one] = parts[..] {

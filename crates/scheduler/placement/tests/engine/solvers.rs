@@ -1,4 +1,4 @@
-//! Solvers run side by side, and the best valid placement wins, whatever a solver claims.
+//! Solvers run in parallel, and the best valid placement wins, whatever a solver claims.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};

@@ -199,7 +199,7 @@ pub(crate) fn one(env: &BTreeMap<String, String>, arguments: &[String]) -> (Spec
     (spec, plans)
 }
 
-/// Returns the plans for a spec of [`one`].
+/// Returns the node configs for a spec of [`one`].
 pub(crate) fn plans_of_one(spec: &Spec) -> Vec<NodeConfig> {
     let assignment = Assignment { node: name("n"), revision: spec.services["s"].revision(), ports: BTreeMap::new() };
     let placement: Placement = [(ReplicaId::new(name("s"), ReplicaIndex::new(0)), assignment)].into_iter().collect();

@@ -1,4 +1,4 @@
-//! Evaluates the files of the `nix` target with the real Nix, and compares the systems with the plans.
+//! Evaluates the files of the `nix` target with the real Nix, and compares the systems with the node configs.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -10,7 +10,7 @@ use icefield_spec::Spec;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-/// Generates texts that are hard to quote, because parts of them have a meaning in Nix, systemd or JSON.
+/// Generates strings that are hard to quote, because parts of them have a meaning in Nix, systemd or JSON.
 fn hard_text() -> impl Strategy<Value = String> {
     let piece = prop_oneof![
         Just("${"),

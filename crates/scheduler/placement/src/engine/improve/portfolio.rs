@@ -12,7 +12,7 @@ pub(super) struct Portfolio<'a> {
 /// The checked result of one solver.
 #[derive(Debug, Default)]
 pub(super) struct Entry {
-    /// The layout within the limit of moves, and its cost; `None` if it was refused.
+    /// The layout within the limit of moves, and its cost; `None` if it was rejected.
     pub(super) layout: Option<(Vec<Option<u32>>, search::Cost)>,
     pub(super) steps: u64,
 }
@@ -58,8 +58,8 @@ impl<'a> Portfolio<'a> {
         })
     }
 
-    /// Returns a solver's layout with at most `max` moves, and its cost by the independent checker. That is the start
-    /// if the moves cannot be reduced so far. Returns `None` if the layout is refused.
+    /// Returns a solver's layout with at most `max` moves, and its cost by the independent checker. That is the start if the moves cannot
+    /// be reduced so far. Returns `None` if the layout is rejected.
     fn check(&self, found: &Improved, max: usize) -> Option<(Vec<Option<u32>>, search::Cost)> {
         if self.cost_if_admissible(&found.assignment)? != found.cost {
             return None;

@@ -18,7 +18,7 @@ pub(crate) enum Step {
     SetReplica(ReplicaId, Option<Assignment>),
     SetQuota(Name, Option<Quota>),
     SetObjective(Objective),
-    /// The engine's last solution is carried out.
+    /// The engine's last solution is applied.
     Accept,
 }
 

@@ -6,7 +6,7 @@ use icefield_spec::{Name, Rules};
 use super::{demand_of, label_of, need, placed, resources};
 use crate::fleet::Fleet;
 
-/// Returns the breaches by replicas that are on another node in `after` than in `before`.
+/// Returns the violations by replicas that are on another node in `after` than in `before`.
 pub(crate) fn violated_rules(before: &Fleet, after: &Fleet) -> Vec<String> {
     let mut found = Vec::new();
     for (id, at) in after.placement.iter() {
@@ -79,7 +79,7 @@ fn ahead(fleet: &Fleet, id: &ReplicaId, node: &Name) -> Vec<String> {
     found
 }
 
-/// Returns the labels by which `node` is not near the service's other replicas, if the service is kept with itself.
+/// Returns the labels by which `node` is not near the service's other replicas, if the service has self-affinity.
 fn astray(fleet: &Fleet, id: &ReplicaId, node: &Name) -> Vec<String> {
     let demands = fleet.services[&id.service].iter().filter(|demand| !demand.indexes.is_empty());
     let own = demands.flat_map(|demand| &demand.rules.affinity).filter(|company| company.service == id.service);

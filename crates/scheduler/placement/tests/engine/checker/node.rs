@@ -8,7 +8,7 @@ use icefield_spec::Port;
 use super::{demand_of, limit, need, resources};
 use crate::fleet::Fleet;
 
-/// Returns the rules that a replica at `at` breaks, whatever else is on the node. `host` is that node.
+/// Returns the rules that a replica at `at` violates, whatever else is on the node. `host` is that node.
 pub(super) fn violated_rules(demand: &Demand, id: &ReplicaId, at: &Assignment, host: &Host) -> Vec<String> {
     let mut found = Vec::new();
     let mut report = |what: String| found.push(format!("{id} on {}: {what}", at.node));

@@ -5,7 +5,7 @@ use icefield_spec::Spread;
 
 use crate::fleet::Fleet;
 
-/// Carries out the change that `words` describe. Returns false if they describe none of this kind.
+/// Applies the change that `words` describe. Returns false if they describe none of this kind.
 pub(super) fn change(fleet: &mut Fleet, replica: &ReplicaId, words: &[&str]) -> bool {
     let number = |text: &str| text.parse::<u32>().unwrap();
     match *words {

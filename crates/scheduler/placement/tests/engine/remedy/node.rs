@@ -7,7 +7,7 @@ use super::amount;
 use crate::cases::other_node;
 use crate::fleet::{Fleet, name};
 
-/// Carries out the change that `words` describe. Returns false if they describe none of this kind.
+/// Applies the change that `words` describe. Returns false if they describe none of this kind.
 pub(super) fn change(fleet: &mut Fleet, words: &[&str]) -> bool {
     match *words {
         ["free", "port", _, "on", _, "(used", "by", ref owners @ ..] => remove(fleet, owners),

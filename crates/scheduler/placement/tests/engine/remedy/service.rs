@@ -6,7 +6,7 @@ use icefield_spec::{Condition, Port, ServiceName};
 use super::{amount, of};
 use crate::fleet::{Fleet, name};
 
-/// Carries out the change that `words` describe. Returns false if they describe none of this kind.
+/// Applies the change that `words` describe. Returns false if they describe none of this kind.
 pub(super) fn change(fleet: &mut Fleet, replica: &ReplicaId, words: &[&str]) -> bool {
     match *words {
         ["lower", "the", "required", "minimum", "of", label, "to", least] => {
