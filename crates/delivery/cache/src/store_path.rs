@@ -17,7 +17,7 @@ pub struct PathHash([u8; 32]);
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct StorePath(String);
 
-/// An error parsing a store path or not a store directory.
+/// An error parsing a store path or a store directory.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid store path {0:?}: expected a path like /nix/store/q21fflpvcd8pl7zsyj2437gljcpv3g8m-hello")]
 pub struct InvalidStorePath(pub String);

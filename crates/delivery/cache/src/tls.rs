@@ -36,7 +36,7 @@ pub fn public_config(ca_bundle: &str) -> Result<ClientConfig, InvalidCertificate
     Ok(config)
 }
 
-/// Returns a TLS configuration for servers whose certificate does not come from the cluster's CA. Both arguments are the strings of PEM
+/// Returns a TLS configuration for servers whose certificate does not come from the cluster's CA. Both arguments are the contents of PEM
 /// files.
 ///
 /// # Errors

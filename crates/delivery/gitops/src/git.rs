@@ -158,7 +158,7 @@ pub(crate) fn run(mut command: Command, input: &[u8], what: &'static str) -> Res
     let mut child = spawned.map_err(|error| PushError::Git { what, output: format!("cannot start git: {error}") })?;
     let pipe = child.stdin.take();
     let output = std::thread::scope(|scope| {
-        // If git ends without reading, its exit status says so.
+        // If git exits without reading, its exit status says so.
         scope.spawn(|| pipe.map(|mut pipe| pipe.write_all(input)));
         child.wait_with_output()
     })?;

@@ -52,7 +52,7 @@ impl<'a> LockedRepository<'a> {
     /// Acquires the repository lock. Calls `on_wait` with the number of pushes ahead whenever it changes.
     ///
     /// # Errors
-    /// The cluster rejects, or the session is stopped meanwhile.
+    /// The cluster rejects the request, or the session is stopped meanwhile.
     pub fn enter(session: &'a Session, name: &RepositoryName, on_wait: impl Fn(usize)) -> Result<Self, PushError> {
         // Use 53 bits, because some JSON parsers cannot represent larger integers.
         let turn = u64::from_le_bytes(random()?) >> 11;

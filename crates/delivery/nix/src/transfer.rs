@@ -13,7 +13,7 @@ use serde::Deserialize;
 use crate::call::Call;
 use crate::{Nix, NixError};
 
-/// The maximum narinfo that is read, in bytes.
+/// The maximum size of a narinfo, in bytes.
 const MAX_NARINFO_SIZE: u64 = 1 << 20;
 
 impl Nix {

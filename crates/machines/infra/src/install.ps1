@@ -1,5 +1,5 @@
 #
-# Makes this Windows machine a node. Run it as an administrator, as the user who will own the distribution. It can be repeated.
+# Makes this Windows machine a node. Run it as an administrator, as the user who will own the distribution. It is idempotent.
 #Requires -RunAsAdministrator
 param(
     # A root file system with systemd, as a tar archive.
@@ -29,7 +29,7 @@ function Invoke-Wsl {
     param([string[]] $Words)
     wsl.exe $Words
     if ($LASTEXITCODE -ne 0) {
-        throw "wsl.exe $Words ended with $LASTEXITCODE."
+        throw "wsl.exe $Words exited with $LASTEXITCODE."
     }
 }
 

@@ -196,7 +196,7 @@ impl Infrastructure {
     }
 }
 
-/// Returns the reason for which a kubelet would refuse a label or a taint.
+/// Returns the reason why a kubelet would reject a label or a taint.
 fn label_error(key: &str, value: &str, is_label: bool) -> Option<&'static str> {
     let is_word = |text: &str| {
         let is_alphanumeric = |letter: char| letter.is_ascii_alphanumeric();

@@ -20,7 +20,7 @@ const VIOLATION_PENALTY: f64 = 3.0;
 pub(crate) struct Penalties {
     /// The penalty for assigning a replica to no node or to two.
     pub(crate) one_hot: f64,
-    /// The penalty for a load that is off by the node's capacity plus a typical replica.
+    /// The penalty for a load that is off by the node's free capacity plus a typical replica.
     pub(crate) load: f64,
 }
 

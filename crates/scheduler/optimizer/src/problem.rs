@@ -39,7 +39,7 @@ pub struct Problem {
 pub struct Resource {
     /// True if a replica that has moved also uses it on the node that it left.
     pub transient: bool,
-    /// The cost of each unit that is used above a node's [soft capacity](Node::soft capacity).
+    /// The cost of each unit that is used above a node's [soft capacity](Node::soft_capacity).
     pub load_weight: i64,
     /// True if its use makes a node full; see [`Problem::fill_scale`].
     pub fills: bool,

@@ -76,7 +76,7 @@ fn room(free: impl Fn(ResourceId) -> i128) -> Size {
 /// The scheduler: decides where replicas run.
 ///
 /// A running replica moves only if it violates a hard rule, never just because another node is better. A pending replica goes to the
-/// highest-scoring node that passes every hard rule. Ties are violated by node name.
+/// highest-scoring node that passes every hard rule. Ties are broken by node name.
 ///
 /// The engine indexes its inputs incrementally, so a small change is cheap even in a large fleet. It is deterministic: results depend only
 /// on the current inputs, not on update order or earlier results.

@@ -62,7 +62,7 @@
 //!   one point for a whole node, so it only decides between nodes that are otherwise equal.
 //! - **Moves.** A replica that does not stay costs its `move_cost`. Only [`Engine::improve`] takes this into account.
 //!
-//! Ties are violated by node name.
+//! Ties are broken by node name.
 //!
 //! # Performance
 //!

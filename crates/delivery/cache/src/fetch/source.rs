@@ -161,7 +161,7 @@ impl Source {
             let mut response = self.get(&format!("{hash}.narinfo"), via, 0).await?;
             match response.status() {
                 StatusCode::OK => {}
-                // Object stores may answer 403 for a file that they do not have.
+                // Object stores may respond with 403 for a file that they do not have.
                 StatusCode::NOT_FOUND | StatusCode::FORBIDDEN => return Ok(None),
                 status => return Err(SourceError::Status(status)),
             }

@@ -3,7 +3,7 @@ use std::time::Duration;
 /// The limits and timeouts of a cache server.
 #[derive(Debug, Clone)]
 pub struct Limits {
-    /// The maximum accepted NAR, in bytes without compression.
+    /// The maximum uncompressed size of an uploaded NAR, in bytes.
     pub max_nar_size: u64,
     /// The maximum number of open connections.
     pub connections: usize,

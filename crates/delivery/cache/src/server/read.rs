@@ -28,7 +28,7 @@ const NARINFO: &str = "text/x-nix-narinfo";
 /// The read size for files, in bytes. Up to `BUFFERED_CHUNKS` chunks are buffered.
 const CHUNK_SIZE: usize = 256 << 10;
 const BUFFERED_CHUNKS: usize = 2;
-/// The maximum file, in bytes, that is verified completely before any of it is sent.
+/// The largest file, in bytes, that is verified completely before any of it is sent.
 const EAGER_VERIFY_SIZE: u64 = 1 << 20;
 
 impl Service {

@@ -25,7 +25,7 @@ fn converted(text: &str) -> Result<String, ComposeError> {
     convert(text, "test", None, &FixtureDirectory("/nonexistent".into())).map(|conversion| conversion.starlark)
 }
 
-/// Returns a declaration without its comments and the contents of its strings.
+/// Returns Starlark source without its comments and the contents of its strings.
 fn code(starlark: &str) -> String {
     let mut code = String::new();
     for line in starlark.lines().filter(|line| !line.starts_with('#')) {

@@ -69,11 +69,11 @@ let
         };
         cpu = mkOption {
           type = types.ints.unsigned;
-          description = "CPU time reserved for one replica, in thousandths of a core.";
+          description = "CPU time reserved for one replica, in millicores.";
         };
         memory = mkOption {
           type = types.ints.positive;
-          description = "The most memory that one replica may use, in bytes.";
+          description = "The memory limit of one replica, in bytes.";
         };
         user = mkOption {
           type = types.nullOr types.str;
@@ -108,12 +108,12 @@ let
         stopTimeout = mkOption {
           type = types.str;
           default = "10s";
-          description = "How long a replica may take to end before it is killed.";
+          description = "The grace period for a replica to exit before it is killed.";
         };
         killSignal = mkOption {
           type = types.nullOr types.str;
           default = null;
-          description = "The signal that asks a replica to end, if that is not SIGTERM.";
+          description = "The stop signal, if not SIGTERM.";
         };
         killMode = mkOption {
           type = types.enum [
@@ -126,7 +126,7 @@ let
         restart = mkOption {
           type = types.nullOr (types.submodule restartModule);
           default = null;
-          description = "The restarts of a replica that has ended, if they are not the usual ones.";
+          description = "The restart policy, if not the default.";
         };
         environment = mkOption {
           type = orFunction (types.attrsOf types.str);
@@ -201,7 +201,7 @@ let
         job = mkOption {
           type = types.nullOr (types.submodule jobModule);
           default = null;
-          description = "What makes a job of it: something that runs to its end.";
+          description = "The job settings, for a unit that runs to completion.";
         };
         replicas = mkOption {
           type = types.attrsOf (types.submodule (replicaModule config));
@@ -215,11 +215,11 @@ let
     options = {
       pause = mkOption {
         type = types.str;
-        description = "The pause before the first restart.";
+        description = "The initial restart backoff.";
       };
       maxPause = mkOption {
         type = types.str;
-        description = "The longest pause.";
+        description = "The maximum restart backoff.";
       };
       attempts = mkOption {
         type = types.nullOr types.ints.unsigned;
@@ -242,7 +242,7 @@ let
       };
       pause = mkOption {
         type = types.str;
-        description = "The pause before it is tried again.";
+        description = "The delay before a retry.";
       };
       deadline = mkOption {
         type = types.str;
@@ -368,7 +368,7 @@ let
   podman = "${config.virtualisation.podman.package}/bin/podman";
   containerName = service: index: "icefield-${service.name}-${index}";
 
-  # True if NixOS's own module runs the container. It has none that runs to its end.
+  # True if NixOS's own module runs the container. That module has no oneshot mode.
   isOci = service: service.kind == "container" && service.job == null;
 
   container = service: index: replica: {
@@ -558,7 +558,7 @@ let
           );
         }
         // lib.optionalAttrs (service.volumes != [ ]) {
-          # systemd makes the directories before the replica starts, and keeps them.
+          # systemd creates the directories before the replica starts, and keeps them.
           StateDirectory = lib.concatMapStringsSep " " (
             volume: "${volumesDirectory service index}/${volume}"
           ) service.volumes;
@@ -621,7 +621,7 @@ in
             timerConfig = {
               OnCalendar = service.job.calendar;
               AccuracySec = "1s";
-              # What was missed while the machine was off is made up for once.
+              # Catch up once on runs that were missed while the machine was off.
               Persistent = true;
             };
           };

@@ -1,4 +1,4 @@
-//! Generates `icefield-<service>@<index>.service`, and of the `.container` that a replica in a container has instead.
+//! Generates `icefield-<service>@<index>.service`, or the `.container` that a replica in a container has instead.
 
 use std::fmt::Write;
 

@@ -119,7 +119,7 @@ impl Sandbox<'_> {
         let group = self.is_online.then(|| BuildCgroup::around(first.id, self.policy.build_memory)).transpose()?;
         let watchdog = Watchdog::new(self, first.id, group.as_ref());
         let (result, watched) = std::thread::scope(|scope| {
-            // If the program ends without reading, its exit status says so.
+            // If the process exits without reading, its exit status says so.
             scope.spawn(move || stdin.write_all(&[0]).and_then(|()| stdin.write_all(input)));
             scope.spawn(move || forward_lines(stderr, on_line));
             let reading = scope.spawn(move || read(&mut stdout));
@@ -155,7 +155,7 @@ fn connect(process: i32, search_path: &OsString) -> Result<(KillOnDrop, io::Pipe
     let (mut ready, signals) = io::pipe()?;
     let (ends, alive) = io::pipe()?;
     let mut command = Command::new("slirp4netns");
-    // Its stdin and stdout serve as the two pipes, so that it ends even if this process is killed.
+    // Its stdin and stdout serve as the two pipes, so that it exits even if this process is killed.
     command.args([
         "--configure",
         "--mtu=65520",

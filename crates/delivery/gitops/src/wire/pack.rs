@@ -12,11 +12,11 @@ use crate::PushError;
 
 /// The maximum number of objects in a pack. Git keeps a few hundred bytes of memory for each.
 const MAX_OBJECTS: u32 = 1_000_000;
-/// The maximum file, in bytes. Git reads it as a stream.
+/// The maximum blob size, in bytes. Git reads it as a stream.
 const MAX_BLOB_SIZE: u64 = 512 << 20;
-/// The maximum object that git has in memory as a whole, in bytes: a delta, its base and its result.
+/// The maximum size of an object that git holds in memory, in bytes: a delta, its base and its result.
 const MAX_DELTA_SIZE: u64 = 100 << 20;
-/// The maximum commit, tree or tag, in bytes.
+/// The maximum size of a commit, tree or tag, in bytes.
 const MAX_METADATA_SIZE: u64 = 16 << 20;
 
 /// An expansion limit: a base allowance, a ratio to the received bytes, and a ceiling.

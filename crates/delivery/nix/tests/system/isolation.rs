@@ -82,7 +82,7 @@ fn expressions_read_nothing_outside_of_their_directory() {
     }
 }
 
-/// Runs git in a directory of the declaration.
+/// Runs git in a subdirectory of the project.
 fn git(project: &Project, directory: &str, arguments: &[&str]) {
     let mut command = Command::new("git");
     command.args(["-c", "user.name=a", "-c", "user.email=a@b"]).args(arguments);

@@ -103,7 +103,7 @@ impl HostFacts {
     /// Gathers the facts of a machine without changing it.
     ///
     /// # Errors
-    /// It is unreachable, or not as root.
+    /// The machine is unreachable, or root access is denied.
     pub fn of(shell: &Shell) -> io::Result<Self> {
         let server = Unit::SERVER;
         let agent = Unit::AGENT;

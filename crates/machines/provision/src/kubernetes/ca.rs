@@ -24,7 +24,7 @@ use crate::system::{Context as _, now};
 /// It is generated locally, not on the control plane, so that worker seeds can pin it before any machine exists.
 ///
 /// ```text
-/// CA.json  the certificate and its key
+/// authority.json  the certificate and its key
 /// token.json      the newest bootstrap token
 /// admin.conf      a kubeconfig with all permissions
 /// ```

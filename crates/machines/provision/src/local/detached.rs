@@ -49,7 +49,7 @@ impl Detached {
     /// Starts it, unless it runs.
     ///
     /// # Errors
-    /// It cannot be started, or has ended at once.
+    /// It cannot be started, or exited immediately.
     pub fn start(&self, command: &mut Command) -> io::Result<()> {
         if self.pid().is_some() {
             return Ok(());

@@ -20,7 +20,7 @@ const SEED_FILE_NAME: &str = "seed";
 
 /// Returns true if QEMU can run the firmware with KVM. Within other virtual machines, `/dev/kvm` may exist and hang.
 pub fn has_kvm() -> bool {
-    // Without a disk, the firmware reboots at once, and QEMU ends.
+    // Without a disk, the firmware reboots at once, and QEMU exits.
     let options = ["-accel", "kvm", "-nodefaults", "-display", "none", "-no-reboot", "-boot", "reboot-timeout=0"];
     run(Command::new("timeout").args(["3", PROGRAM]).args(options)).is_ok()
 }

@@ -12,7 +12,7 @@ use super::state::State;
 /// The repacking budget, in search steps per replica and per node.
 const STEPS: u64 = 100;
 
-/// The maximum fleet that is repacked. In larger ones the search would take too long, so replicas that do not fit stay pending.
+/// The largest fleet that is repacked. In larger ones the search would take too long, so replicas that do not fit stay pending.
 const MAX_REPLICAS: usize = 5_000;
 const MAX_NODES: usize = 500;
 

@@ -106,7 +106,7 @@ impl Group {
         }
     }
 
-    /// Returns the schedulable nodes and on which every hard rule admits one more, sorted by name. Rules that may admit a rejected node
+    /// Returns the schedulable nodes on which every hard rule admits one more, sorted by name. Rules that may admit a rejected node
     /// later, while more identical replicas are placed, are applied only if `all_rules` is true.
     pub(crate) fn candidates(&self, state: &State, all_rules: bool) -> Vec<NodeId> {
         let mut nodes: Vec<NodeId> = state.world.open().to_vec();

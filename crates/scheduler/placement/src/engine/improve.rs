@@ -133,7 +133,7 @@ pub(super) fn improve(
         }
     }
     better.sort_by_key(|(after, at, _)| (*after, *at));
-    // Losers are tried too, so that no result shows the cost of a layout that the engine would refuse.
+    // Losers are tried too, so that no result shows the cost of a layout that the engine would reject.
     let mut candidates = Vec::new();
     for (rank, (after, at, found)) in better.into_iter().enumerate() {
         if rank == 0 || can_apply(state, &lowered, &found) {

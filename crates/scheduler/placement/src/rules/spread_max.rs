@@ -83,7 +83,7 @@ impl HardRule for SpreadMax {
             let raise = raise(needed.unwrap_or(self.max));
             let group = excluded.group;
             let required = group.requires(label) || group.requires("node") || !group.demand.pins.is_empty();
-            // Rules about other services, or about the replicas in other domains, may refuse a node in another domain.
+            // Rules about other services, or about the replicas in other domains, may reject a node in another domain.
             let others =
                 group.hard.iter().any(|rule| rule.applies_to() == AppliesTo::AllOncePlaced || rule.may_admit_later());
             let may_differ = excluded.only_rule && self.max > 0 && !required && !others;

@@ -9,7 +9,7 @@ use proptest::sample::select;
 use super::demand::resources;
 use crate::fleet::name;
 
-/// Generates the acceptance of a node; most nodes are ready.
+/// Generates the schedulability of a node; most nodes are ready.
 pub(super) fn schedulability() -> impl Strategy<Value = Schedulability> {
     prop_oneof![
         8 => Just(Schedulability::Ready),

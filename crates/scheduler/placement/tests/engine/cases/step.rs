@@ -7,11 +7,11 @@ use proptest::prelude::*;
 use super::{assignment, demands, host, namespace, node, objective, quota, replica};
 use crate::fleet::{Fleet, name};
 
-/// An update that an engine is fed.
+/// An update to the engine's inputs.
 #[derive(Debug, Clone)]
 pub(crate) enum Step {
     SetHost(Host),
-    /// Only the acceptance of a node changes. An unknown node is ignored.
+    /// Only the schedulability of a node changes. An unknown node is ignored.
     SetSchedulability(Name, Schedulability),
     RemoveHost(Name),
     SetService(ServiceName, Vec<Demand>),
