@@ -12,7 +12,7 @@ const XZ_MEMORY_LIMIT: u64 = 80 << 20;
 /// The number of bytes by which a compressed file may exceed its NAR, in addition to an eighth of the NAR's largest
 /// size. Data may not compress, and the format itself needs space. Without a limit, some formats could hide any amount
 /// of meaningless data.
-const OVERHEAD: u64 = 1 << 20;
+const MAX_COMPRESSION_OVERHEAD: u64 = 1 << 20;
 /// The maximum accepted window of Zstandard, as a power of two in bytes.
 const ZSTD_WINDOW_LOG_MAX: u32 = 26;
 
@@ -65,7 +65,7 @@ mod as_text {
 
 /// A streaming verifier for NAR files: hashes the file, decompresses it, then hashes and parses the NAR. Memory use depends on the
 /// compression format, not on the file size.
-pub(crate) struct Checker {
+pub(crate) struct NarVerifier {
     hasher: Hasher,
     size: u64,
     /// The maximum size that the file may have, in bytes.
@@ -79,7 +79,7 @@ enum Decoder {
     Xz(Box<liblzma::write::XzDecoder<Plain>>),
 }
 
-impl Checker {
+impl NarVerifier {
     /// Creates a checker for a file with this compression, whose NAR may have at most `max_size` bytes.
     ///
     /// # Errors
@@ -103,7 +103,7 @@ impl Checker {
                 return Err(io::Error::new(io::ErrorKind::Unsupported, message));
             }
         };
-        let max_size = max_size.saturating_add(max_size / 8).saturating_add(OVERHEAD);
+        let max_size = max_size.saturating_add(max_size / 8).saturating_add(MAX_COMPRESSION_OVERHEAD);
         Ok(Self { hasher: Hasher::default(), size: 0, max_size, decoder })
     }
 
@@ -233,9 +233,9 @@ mod tests {
     use crate::nar::nar_of;
 
     fn check(compression: &Compression, bytes: &[u8]) -> io::Result<FileHashes> {
-        let mut checker = Checker::new(compression, 1 << 20)?;
-        bytes.chunks(1000).try_for_each(|chunk| checker.update(chunk))?;
-        checker.finish()
+        let mut verifier = NarVerifier::new(compression, 1 << 20)?;
+        bytes.chunks(1000).try_for_each(|chunk| verifier.update(chunk))?;
+        verifier.finish()
     }
 
     fn compressed(nar: &[u8]) -> [(Compression, Vec<u8>); 3] {
@@ -268,9 +268,9 @@ mod tests {
         let nar = nar_of(&[7; 100_000]);
         for (compression, file) in compressed(&nar) {
             let out = tempfile::tempfile().unwrap();
-            let mut checker = Checker::new(&compression, 1 << 20).unwrap().unpacking(out.try_clone().unwrap());
-            file.chunks(100).try_for_each(|chunk| checker.update(chunk)).unwrap();
-            checker.finish().unwrap();
+            let mut verifier = NarVerifier::new(&compression, 1 << 20).unwrap().unpacking(out.try_clone().unwrap());
+            file.chunks(100).try_for_each(|chunk| verifier.update(chunk)).unwrap();
+            verifier.finish().unwrap();
             let mut unpacked = vec![0; nar.len()];
             std::os::unix::fs::FileExt::read_exact_at(&out, &mut unpacked, 0).unwrap();
             assert!(unpacked == nar && out.metadata().unwrap().len() == nar.len() as u64, "{compression}");

@@ -11,7 +11,7 @@
 
 mod blocking_permit;
 mod cache_info;
-mod checker;
+mod verifier;
 mod compression;
 mod directory;
 mod fetch;

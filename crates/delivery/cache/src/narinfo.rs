@@ -365,7 +365,7 @@ CA: text:sha256:1md7nfiwhigx1741y6n0cf0gcznbhhh2d6i5mkrmjhyp6f8389my
 
         /// A mutated narinfo is either rejected or round-trips.
         #[test]
-        fn a_changed_narinfo_is_refused_or_means_one_thing(
+        fn mutated_narinfo_is_rejected_or_round_trips(
             changes in proptest::collection::vec((any::<proptest::sample::Index>(), "[ -~\n\r:/é]{0,3}"), 1..6),
         ) {
             let mut text = format!("{REAL}Sig: k:{}\nSystem: x\n", "A".repeat(86) + "==");

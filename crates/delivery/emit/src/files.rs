@@ -67,7 +67,7 @@ pub(crate) fn check(service: &ServiceName, unit: &Unit, target: Target) -> Resul
         {
             return Err(EmitError::SecretInTemplate { service, file: file_path, secret });
         }
-        let is_refused = match unit.run {
+        let is_unsupported = match unit.run {
             Run::Microvm { .. } => true,
             Run::Nixos(_) => is_secret(file),
             Run::Exec { .. }
@@ -77,7 +77,7 @@ pub(crate) fn check(service: &ServiceName, unit: &Unit, target: Target) -> Resul
             | Run::Gateway {}
             | Run::Mesh {} => false,
         };
-        if is_refused {
+        if is_unsupported {
             return Err(EmitError::File { service, file: file_path, kind: unit.run.kind() });
         }
     }

@@ -57,5 +57,5 @@ pub use propose::{Proposal, flake_machine, propose};
 pub use receive::{Deploy, Deployer, PushOptions, serve_git};
 pub use remote::Remote;
 pub use sandbox::{Network, Sandbox, SandboxSettings, enter_sandbox};
-pub use session::{Connections, GitPhase, GitRequest, GitService, Lease, Session, Task, Ticket};
+pub use session::{Connections, GitPhase, GitRequest, GitService, Lease, Session, Task, SessionRequest};
 pub use wire::Progress;

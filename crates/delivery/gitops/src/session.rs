@@ -19,14 +19,14 @@ use crate::{Directories, Git, PushError};
 
 /// The request that an endpoint passes to a session, as a file in the session directory.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-pub struct Ticket {
+pub struct SessionRequest {
     /// The user; `None` for the developer of a cluster without users, and for a GitOps sync, whose user is in the cluster state.
     pub user: Option<GitUser>,
     /// The request.
     pub task: Task,
 }
 
-impl Ticket {
+impl SessionRequest {
     /// The name of its file.
     pub(crate) const FILE: &str = "ticket.json";
 }
@@ -143,7 +143,7 @@ impl Connections {
 #[derive(Debug)]
 pub struct Session {
     /// The request and its user.
-    pub ticket: Ticket,
+    pub ticket: SessionRequest,
     /// The connections to the cluster.
     pub connections: Connections,
     /// A client with the user's permissions.
@@ -169,7 +169,7 @@ impl Session {
         connections: Connections,
         search_path: OsString,
     ) -> io::Result<Self> {
-        let ticket: Ticket = serde_json::from_slice(&std::fs::read(directory.join(Ticket::FILE))?)?;
+        let ticket: SessionRequest = serde_json::from_slice(&std::fs::read(directory.join(SessionRequest::FILE))?)?;
         // Builds run as other users, who must read the files. The directories above keep everybody else out.
         rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
         let client = connections.client(ticket.user.as_ref().map(|user| &user.name));

@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_url_that_could_mean_several_paths_is_refused() {
+    fn ambiguous_local_url_is_rejected() {
         for url in
             ["file:x", "file://host/x", "file:///a/../x", "file:///a/%2e%2e/x", "file:///%252e", "/a#b", "ext::x"]
         {

@@ -87,7 +87,7 @@ impl Nix {
 
 /// Rejects a cache that would make Nix read anything but the plain files in it, or unpack them.
 fn check_cache(directory: &Path) -> std::io::Result<()> {
-    let refused =
+    let rejected =
         |path: &Path| std::io::Error::other(format!("unexpected file {} in the binary cache", path.display()));
     let is_nar = |url: &str| {
         let hash = url.strip_prefix("nar/").and_then(|file| file.strip_suffix(".nar"));
@@ -96,14 +96,14 @@ fn check_cache(directory: &Path) -> std::io::Result<()> {
     let mut directories = vec![directory.to_owned()];
     while let Some(next) = directories.pop() {
         if !fs::symlink_metadata(&next)?.is_dir() {
-            return Err(refused(&next));
+            return Err(rejected(&next));
         }
         for entry in fs::read_dir(&next)? {
             let (found, path) = entry.and_then(|entry| Ok((entry.metadata()?, entry.path())))?;
             if found.is_dir() && next == directory {
                 directories.push(path);
             } else if !found.is_file() || (next == directory && found.len() > MAX_NARINFO_SIZE) {
-                return Err(refused(&path));
+                return Err(rejected(&path));
             } else if path.extension().is_some_and(|ending| ending == "narinfo") {
                 let text = fs::read_to_string(&path)?;
                 let values =
@@ -112,7 +112,7 @@ fn check_cache(directory: &Path) -> std::io::Result<()> {
                     || values("Compression: ") != ["none"]
                     || text.matches("Compression:").count() != 1
                 {
-                    return Err(refused(&path));
+                    return Err(rejected(&path));
                 }
             }
         }

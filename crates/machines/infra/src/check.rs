@@ -109,7 +109,7 @@ impl Checker<'_> {
         }
         self.credentials(&block.subject, &block.settings);
         for (key, _) in block.settings.iter().filter(|(_, value)| texts(value).into_iter().any(has_damaged_reference)) {
-            self.errors.push(damaged(&block.subject).at(Some(key)));
+            self.errors.push(malformed_reference(&block.subject).at(Some(key)));
         }
         for (key, reference) in block.references() {
             let is_own = block.is_part && matches!(reference.target, Target::EachMachine(_));
@@ -224,7 +224,7 @@ impl Checker<'_> {
                 let message = format!("output {} is already defined with a different value", output.name);
                 self.errors.push(InfraError::new(subject.clone(), message));
             }
-            self.errors.extend(has_damaged_reference(&output.value).then(|| damaged(&subject)));
+            self.errors.extend(has_damaged_reference(&output.value).then(|| malformed_reference(&subject)));
             for reference in references_in(&output.value) {
                 let found = match self.graph.pool_of(&reference).is_some() || reference.is_user_data() {
                     true => Some(InfraError::new(
@@ -276,7 +276,7 @@ impl Checker<'_> {
     }
 }
 
-fn damaged(subject: &Subject) -> InfraError {
+fn malformed_reference(subject: &Subject) -> InfraError {
     InfraError::new(subject.clone(), "this string contains a partial reference, or one of the reference delimiters ⟦ and ⟧")
         .help("a reference is unknown until apply, so it can only be concatenated with other strings")
 }

@@ -27,7 +27,7 @@ impl ForecastAccuracy {
         }
     }
 
-    pub(crate) fn forget_open(&mut self) {
+    pub(crate) fn clear_pending(&mut self) {
         self.open.clear();
     }
 

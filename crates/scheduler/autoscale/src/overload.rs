@@ -25,7 +25,7 @@ const SLOPE: f64 = 1.9;
 /// The minimum gain of a move, as a fraction of one node's time: 90 seconds of overload per day.
 const MIN_GAIN: f64 = 0.001;
 /// The maximum number of replicas considered for a move.
-const CANDIDATES: usize = 64;
+const MAX_CANDIDATES: usize = 64;
 /// One move per day is allowed for this many replicas.
 const REPLICAS_PER_MOVE: usize = 5;
 /// The percentage of a node's CPU that its replicas do not grow into.
@@ -192,7 +192,7 @@ pub fn rebalance_moves(
         }
     }
     let best_first = |rebalance_moves: &mut Vec<RebalanceMove>| {
-        rebalance_moves.retain(|relief| relief.gain > MIN_GAIN);
+        rebalance_moves.retain(|rebalance| rebalance.gain > MIN_GAIN);
         rebalance_moves.sort_by(|one, other| other.gain.total_cmp(&one.gain));
     };
     best_first(&mut candidates);
@@ -208,7 +208,7 @@ pub fn rebalance_moves(
         let possible = destinations(candidate.from, candidate.replica).into_iter().filter_map(onto);
         possible.min_by(|one, other| other.gain.total_cmp(&one.gain))
     };
-    let mut rebalance_moves = candidates.into_iter().take(CANDIDATES).filter_map(with_best_node).collect();
+    let mut rebalance_moves = candidates.into_iter().take(MAX_CANDIDATES).filter_map(with_best_node).collect();
     best_first(&mut rebalance_moves);
     rebalance_moves
 }
@@ -241,8 +241,8 @@ mod tests {
         let node = |services: &&[usize]| LoadedNode::new(Cpu::from_millis(4_000), services.to_vec());
         let nodes: Vec<LoadedNode> = nodes.iter().map(node).collect();
         let others = |from, _| (0..nodes.len()).filter(|to| *to != from).collect();
-        let relief = *rebalance_moves(loads, &nodes, |_, _| Some(0), others).first()?;
-        Some((nodes[relief.from].services[relief.replica], relief.to))
+        let rebalance = *rebalance_moves(loads, &nodes, |_, _| Some(0), others).first()?;
+        Some((nodes[rebalance.from].services[rebalance.replica], rebalance.to))
     }
 
     #[test]
@@ -309,9 +309,9 @@ mod tests {
                 let loaded = |services: &Vec<usize>| LoadedNode::new(Cpu::from_millis(4_000), services.clone());
                 let loaded: Vec<LoadedNode> = nodes.iter().map(loaded).collect();
                 let others = |from, _| (0..loaded.len()).filter(|to| *to != from).collect();
-                let Some(relief) = rebalance_moves(&loads, &loaded, |_, _| Some(0), others).first().copied() else { break };
-                let service = nodes[relief.from].remove(relief.replica);
-                nodes[relief.to].push(service);
+                let Some(rebalance) = rebalance_moves(&loads, &loaded, |_, _| Some(0), others).first().copied() else { break };
+                let service = nodes[rebalance.from].remove(rebalance.replica);
+                nodes[rebalance.to].push(service);
                 prop_assert!(moves < 100);
             }
         }

@@ -80,7 +80,7 @@ impl Scaler {
             // After a leader change, a metrics outage or a clock jump, the need in between is unknown.
             self.recommendations = [(now, replicas)].into();
             self.recent = [None; 2];
-            self.accuracy.forget_open();
+            self.accuracy.clear_pending();
         }
         let is_on_target = (need - replicas as f32).abs() <= TOLERANCE * replicas as f32;
         let measured = if is_on_target { replicas } else { need.ceil() as u32 };

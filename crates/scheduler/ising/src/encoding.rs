@@ -164,9 +164,9 @@ fn add_load(qubo: &mut Qubo, loads: &[Load], weight: f64) {
         if load.amounts.is_empty() || all <= load.present + load.free {
             continue;
         }
-        let room = free_share * load.capacity;
-        let tolerance = room.max(0.0) + all / load.amounts.len() as f64;
-        qubo.add_square(&load.amounts, load.present + load.free - room, weight / tolerance.powi(2));
+        let headroom = free_share * load.capacity;
+        let tolerance = headroom.max(0.0) + all / load.amounts.len() as f64;
+        qubo.add_square(&load.amounts, load.present + load.free - headroom, weight / tolerance.powi(2));
     }
 }
 

@@ -19,7 +19,7 @@ use crate::shared_best::SharedBest;
 use crate::state::Quality;
 
 /// The number of steps between two checks of the clock, after each of which the temperature is updated.
-const STRIDE: u64 = 256;
+const CLOCK_CHECK_INTERVAL: u64 = 256;
 
 /// One thread's search: simulated annealing over changes of one to a few replicas.
 ///
@@ -113,10 +113,10 @@ impl<'p, 'a> Annealer<'p, 'a> {
                 reported = self.best.quality();
                 progress(&Progress { cost: reported.cost, steps: self.steps });
             }
-            for _ in 0..STRIDE {
+            for _ in 0..CLOCK_CHECK_INTERVAL {
                 self.step();
             }
-            self.steps += STRIDE;
+            self.steps += CLOCK_CHECK_INTERVAL;
         }
         shared.exchange(self.best.quality(), self.best.places(&self.state));
         self.steps

@@ -131,7 +131,7 @@ impl<'p> State<'p> {
         self.place[replica as usize] = node;
         self.rank[replica as usize] = self.members[node as usize].len() as u32;
         self.members[node as usize].push(replica);
-        self.use_more(&model, replica, node, 1);
+        self.update_usage(&model, replica, node, 1);
         self.join(&model.rules[service], service, node);
         if model.exclusive {
             self.take_keys(&model.problem.kinds[kind].exclusive, node);
@@ -158,7 +158,7 @@ impl<'p> State<'p> {
         if let Some(drawn) = self.members[node as usize].get(rank) {
             self.rank[*drawn as usize] = rank as u32;
         }
-        self.use_more(&model, replica, node, -1);
+        self.update_usage(&model, replica, node, -1);
         self.leave(&model.rules[service], service, node);
         if model.exclusive {
             self.return_keys(&model.problem.kinds[kind].exclusive, node);

@@ -28,7 +28,7 @@ mod daemon;
 mod eviction_reason;
 mod explain;
 mod update;
-mod fewest;
+mod min_count;
 mod fit;
 mod gang;
 mod group;
@@ -60,7 +60,7 @@ pub(crate) use group::Group;
 pub(crate) use id::{DomainId, LabelId, NodeId, QuotaId, ReplicaKey, ResourceId, ServiceId};
 pub use improve::{Cost, Effort, Improvement, Progress, SolverResult};
 use resource::Resources;
-pub(crate) use side::Side;
+pub(crate) use side::ReplicaSubset;
 pub(crate) use state::State;
 pub(crate) use world::World;
 
@@ -68,7 +68,7 @@ pub(crate) use world::World;
 const MAX_ROUNDS: usize = 4;
 
 /// Converts free amounts, which may be negative, into a size.
-fn room(free: impl Fn(ResourceId) -> i128) -> Size {
+fn free_size(free: impl Fn(ResourceId) -> i128) -> Size {
     let amount = |resource| u64::try_from(free(resource)).unwrap_or(0);
     Size { cpu: Cpu::from_millis(amount(ResourceId::CPU)), memory: Bytes::new(amount(ResourceId::MEMORY)) }
 }
@@ -208,7 +208,7 @@ impl Engine {
     pub fn free_capacity(&mut self, node: &Name) -> Size {
         let state = self.built();
         let Some(node) = state.world.find_node(node) else { return Size::default() };
-        room(|resource| {
+        free_size(|resource| {
             let reserve = if state.world.is_soft(resource) { state.world.reserve(node)[resource.at()] } else { 0 };
             i128::from(state.free(node)[resource.at()]) - i128::from(reserve)
         })
@@ -224,7 +224,7 @@ impl Engine {
             let most = limits.amounts[resource.at()].unwrap_or(i64::MAX);
             i128::from(most) - state.used(quota).amounts[resource.at()]
         };
-        Some((limits.namespace.clone(), room(left)))
+        Some((limits.namespace.clone(), free_size(left)))
     }
 
     fn built(&mut self) -> &State {

@@ -27,7 +27,7 @@ mod spread_max;
 mod taint;
 mod traffic;
 
-use crate::engine::{Group, LabelId, NodeId, Side, State, World};
+use crate::engine::{Group, LabelId, NodeId, ReplicaSubset, State, World};
 pub(crate) use evenness::step_of;
 pub(crate) use layout::Fill;
 pub(crate) use pin::Pin;
@@ -232,7 +232,7 @@ pub(crate) trait SoftRule: Send + Sync {
 pub(crate) fn compile(state: &mut State, group: &mut Group, service: &ServiceRules) {
     let demand = std::sync::Arc::clone(&group.demand);
     let rules = &demand.rules;
-    let side = Side::of(&demand, service.has_parallel_set);
+    let side = ReplicaSubset::of(&demand, service.has_parallel_set);
     let spreads = service.spreads(&demand);
     let mut hard: Vec<Box<dyn HardRule>> = Vec::new();
     hard.extend(schedulability::compile(demand.survives_loss).map(boxed));

@@ -324,7 +324,7 @@ impl Directory {
         fs::create_dir_all(parent)?;
         let mut temp_file = self.temp_file()?;
         temp_file.write_all(bytes)?;
-        temp_file.place(&path)?;
+        temp_file.persist(&path)?;
         sync(parent)
     }
 

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 pub(crate) struct TempFile {
     path: PathBuf,
     file: File,
-    placed: bool,
+    persisted: bool,
 }
 
 /// The file name suffix of temporary files.
@@ -17,7 +17,7 @@ pub(super) const SUFFIX: &str = ".part";
 impl TempFile {
     pub(super) fn create(path: PathBuf) -> io::Result<Self> {
         let file = File::options().read(true).write(true).create_new(true).open(&path)?;
-        Ok(Self { path, file, placed: false })
+        Ok(Self { path, file, persisted: false })
     }
 
     /// Returns the file, for reading what has been written.
@@ -26,10 +26,10 @@ impl TempFile {
     }
 
     /// Fsyncs the file and renames it to `path`. Even after a crash, `path` is either complete or absent.
-    pub(crate) fn place(mut self, path: &Path) -> io::Result<()> {
+    pub(crate) fn persist(mut self, path: &Path) -> io::Result<()> {
         self.file.sync_all()?;
         fs::rename(&self.path, path)?;
-        self.placed = true;
+        self.persisted = true;
         Ok(())
     }
 }
@@ -46,7 +46,7 @@ impl Write for TempFile {
 
 impl Drop for TempFile {
     fn drop(&mut self) {
-        if !self.placed
+        if !self.persisted
             && let Err(error) = fs::remove_file(&self.path)
         {
             tracing::debug!(%error, path = %self.path.display(), "cannot remove temporary file; it will be cleaned up at the next start");

@@ -6,7 +6,7 @@ use rustix::fs::FlockOperation;
 use serde::Serialize;
 
 use super::Directory;
-use crate::checker::{Checker, FileHashes};
+use crate::verifier::{NarVerifier, FileHashes};
 use crate::compression::Compression;
 use crate::signature::PublicKey;
 use crate::store_path::PathHash;
@@ -114,12 +114,12 @@ impl Directory {
 /// Reads a NAR file from its beginning, and returns its hashes and sizes.
 pub(crate) fn check_file(mut file: &fs::File, compression: &Compression, max_size: u64) -> io::Result<FileHashes> {
     io::Seek::rewind(&mut file)?;
-    let mut checker = Checker::new(compression, max_size)?;
+    let mut verifier = NarVerifier::new(compression, max_size)?;
     let mut chunk = vec![0; CHUNK_SIZE];
     loop {
         match file.read(&mut chunk) {
-            Ok(0) => return checker.finish(),
-            Ok(read) => checker.update(&chunk[..read])?,
+            Ok(0) => return verifier.finish(),
+            Ok(read) => verifier.update(&chunk[..read])?,
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             Err(error) => return Err(error),
         }

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::source::{NarUnavailable, Source, with_causes};
 use super::{FetchError, Fetcher};
-use crate::checker::{Checker, FileHashes};
+use crate::verifier::{NarVerifier, FileHashes};
 use crate::compression::Compression;
 use crate::directory::{Directory, TempFile};
 use crate::hash::Hash;
@@ -48,7 +48,7 @@ struct Partial {
     /// The narinfo of the source's file.
     info: NarInfo,
     temp_file: TempFile,
-    checker: Checker,
+    verifier: NarVerifier,
     received: u64,
     unpack: bool,
     /// True if several sources have sent parts of it.
@@ -57,16 +57,16 @@ struct Partial {
 
 impl Partial {
     fn begin(directory: &Directory, info: NarInfo, unpack: bool) -> io::Result<Self> {
-        let mut checker = Checker::new(&info.compression, info.nar_size)?;
+        let mut verifier = NarVerifier::new(&info.compression, info.nar_size)?;
         let temp_file = directory.temp_file()?;
         if unpack {
-            checker = checker.unpacking(temp_file.reader()?);
+            verifier = verifier.unpacking(temp_file.reader()?);
         }
-        Ok(Self { info, temp_file, checker, received: 0, unpack, mixed: false })
+        Ok(Self { info, temp_file, verifier, received: 0, unpack, mixed: false })
     }
 
     fn take(mut self, chunk: &Bytes) -> io::Result<Self> {
-        self.checker.update(chunk)?;
+        self.verifier.update(chunk)?;
         if !self.unpack {
             self.temp_file.write_all(chunk)?;
         }
@@ -76,7 +76,7 @@ impl Partial {
 
     /// Returns the number of bytes that clients can read.
     fn ready(&self) -> u64 {
-        if self.unpack { self.checker.unpacked() } else { self.received }
+        if self.unpack { self.verifier.unpacked() } else { self.received }
     }
 }
 
@@ -299,7 +299,7 @@ impl Download {
         let directory = Arc::clone(&fetcher.directory);
         let info = Arc::clone(&self.info);
         let stored = tokio::task::spawn_blocking(move || {
-            let hashes = partial.checker.finish().map_err(Interrupted::from_error)?;
+            let hashes = partial.verifier.finish().map_err(Interrupted::from_error)?;
             if let Some(problem) = hashes.mismatch(&partial.info) {
                 return Err(Interrupted::BadData(problem));
             }
@@ -336,7 +336,7 @@ fn publish(
         false => (hashes.file_hash, hashes.file_size),
     };
     let name = format!("{}.nar{}", hash.base32(), info.compression.extension());
-    temp_file.place(&directory.nar_path(&name))?;
+    temp_file.persist(&directory.nar_path(&name))?;
     if let Some(nar) = directory.nar(&name)? {
         directory.mark_verified(&name, nar.stamp);
     }

@@ -6,7 +6,7 @@ use std::path::Path;
 use icefield_api::{ClosureManifest, ManifestPath};
 
 use super::{MAX_PACKAGE_SIZE, NarWriter, Packages};
-use crate::checker::Checker;
+use crate::verifier::NarVerifier;
 use crate::compression::Compression;
 use crate::nar::{self, Event, Parser, Sink as _};
 use crate::{NarInfo, StoreDir, StorePath};
@@ -77,10 +77,10 @@ impl Packages {
     }
 
     pub(super) fn write_nar(&self, write: impl FnOnce(&mut NarWriter) -> io::Result<()>) -> io::Result<StorePath> {
-        let checker = Checker::new(&Compression::None, u64::MAX)?;
-        let mut writer = NarWriter { temp_file: BufWriter::new(self.directory.temp_file()?), checker };
+        let verifier = NarVerifier::new(&Compression::None, u64::MAX)?;
+        let mut writer = NarWriter { temp_file: BufWriter::new(self.directory.temp_file()?), verifier };
         write(&mut writer)?;
-        let hashes = writer.checker.finish()?;
-        self.place(writer.temp_file.into_inner().map_err(io::IntoInnerError::into_error)?, hashes)
+        let hashes = writer.verifier.finish()?;
+        self.persist(writer.temp_file.into_inner().map_err(io::IntoInnerError::into_error)?, hashes)
     }
 }

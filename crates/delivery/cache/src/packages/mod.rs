@@ -21,7 +21,7 @@ pub use self::closures::manifest_narinfos;
 pub use self::receive::ReceiveError;
 pub(crate) use self::unpack::unpack;
 pub use self::unpacked::UnpackedPackages;
-use crate::checker::{Checker, FileHashes};
+use crate::verifier::{NarVerifier, FileHashes};
 use crate::compression::Compression;
 use crate::directory::{Directory, DirectoryError, TempFile, GcOptions};
 use crate::fetch::{FetchError, FetchOptions, Fetcher, Source};
@@ -89,10 +89,10 @@ impl Packages {
     }
 
     /// Moves a complete package into place, unless it already exists.
-    fn place(&self, temp_file: TempFile, hashes: FileHashes) -> io::Result<StorePath> {
+    fn persist(&self, temp_file: TempFile, hashes: FileHashes) -> io::Result<StorePath> {
         let info = info(&hashes);
         if !self.renew(info.path.hash())? {
-            temp_file.place(&self.directory.nar_path(&file_name(&hashes)))?;
+            temp_file.persist(&self.directory.nar_path(&file_name(&hashes)))?;
             self.directory.publish(&info, None, None, &|_| true)?.map_err(io::Error::other)?;
         }
         Ok(info.path)
@@ -173,13 +173,13 @@ impl Packages {
 /// Writes a NAR to a file, and computes its hash.
 struct NarWriter {
     temp_file: BufWriter<TempFile>,
-    checker: Checker,
+    verifier: NarVerifier,
 }
 
 impl Sink for NarWriter {
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.checker.update(bytes)?;
-        if self.checker.unpacked() > MAX_PACKAGE_SIZE {
+        self.verifier.update(bytes)?;
+        if self.verifier.unpacked() > MAX_PACKAGE_SIZE {
             return Err(io::Error::other(format!("package exceeds the limit of {} MiB", MAX_PACKAGE_SIZE >> 20)));
         }
         self.temp_file.write_all(bytes)

@@ -59,7 +59,7 @@ impl Destination {
                 let mut temp_file = to.temp_file()?;
                 io::Seek::rewind(&mut &file)?;
                 io::copy(&mut &file, &mut temp_file)?;
-                temp_file.place(&to.nar_path(&name))
+                temp_file.persist(&to.nar_path(&name))
             });
             return kept.await.unwrap_or_else(|_| Err(io::Error::other("write was cancelled"))).map_err(failed);
         }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::pack::{Packed, pack};
 use super::{Destination, PushError};
-use crate::checker::Checker;
+use crate::verifier::NarVerifier;
 use crate::directory::Directory;
 use crate::fetch::{Fetcher, Source};
 use crate::narinfo::NarInfo;
@@ -92,12 +92,12 @@ impl Destination {
 
 /// Writes the NAR in `packed` to `out`, and checks it against `info`.
 fn decompress(mut packed: &File, info: &NarInfo, out: File) -> io::Result<()> {
-    let mut checker = Checker::new(&info.compression, info.nar_size)?.unpacking(out);
+    let mut verifier = NarVerifier::new(&info.compression, info.nar_size)?.unpacking(out);
     let mut chunk = vec![0; 256 << 10];
     loop {
         match packed.read(&mut chunk)? {
-            0 => return checker.finish()?.mismatch(info).map_or(Ok(()), |problem| Err(io::Error::other(problem))),
-            read => checker.update(&chunk[..read])?,
+            0 => return verifier.finish()?.mismatch(info).map_or(Ok(()), |problem| Err(io::Error::other(problem))),
+            read => verifier.update(&chunk[..read])?,
         }
     }
 }

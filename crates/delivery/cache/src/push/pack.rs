@@ -2,7 +2,7 @@ use std::fs::File;
 use std::io::{self, BufWriter, Write};
 use std::path::Path;
 
-use crate::checker::FileHashes;
+use crate::verifier::FileHashes;
 use crate::compression::Compression;
 use crate::hash::Hasher;
 use crate::nar::{self, Sink};

@@ -16,7 +16,7 @@ use super::read::{blocking, unavailable};
 use super::republish::republish;
 use super::response::{HttpResponse, Rejection, text};
 use super::route::{Service, Target};
-use crate::checker::{Checker, FileHashes};
+use crate::verifier::{NarVerifier, FileHashes};
 use crate::compression::Compression;
 use crate::directory::{Directory, check_file};
 use crate::hash::Hash;
@@ -283,28 +283,28 @@ fn receive(
     let mut nar = directory.temp_file()?;
     let listing = Arc::new(directory.temp_file()?);
     let listed = BufWriter::new(listing.reader()?);
-    let mut checker = Checker::new(compression, max_size)?.listing(listed)?;
+    let mut verifier = NarVerifier::new(compression, max_size)?.listing(listed)?;
     loop {
         match chunks.blocking_recv() {
             Some(Some(chunk)) => {
                 nar.write_all(&chunk)?;
-                checker.update(&chunk)?;
+                verifier.update(&chunk)?;
             }
             Some(None) => break,
             None => return Err(io::Error::new(io::ErrorKind::UnexpectedEof, "upload was interrupted")),
         }
     }
-    let hashes = checker.finish()?;
+    let hashes = verifier.finish()?;
     if hashes.file_hash != hash {
         let message = format!("uploaded file has hash {}, which does not match its name", hashes.file_hash.base32());
         return Err(io::Error::new(io::ErrorKind::InvalidData, message));
     }
     let listing = Arc::into_inner(listing).ok_or_else(cancelled)?;
-    listing.place(&directory.incoming(&format!("{name}.ls")))?;
+    listing.persist(&directory.incoming(&format!("{name}.ls")))?;
     let text = serde_json::to_vec(&hashes)?;
     directory.write(&format!(".incoming/{name}.json"), &text)?;
     // The NAR comes last, so that its listing and its hashes exist whenever it does.
-    nar.place(&directory.incoming(name))
+    nar.persist(&directory.incoming(name))
 }
 
 /// Returns the hashes and sizes of a NAR file. If the NAR is still waiting, also returns the paths of the NAR and of its listing.

@@ -19,7 +19,7 @@ use tokio::sync::mpsc;
 use self::index::Index;
 pub use self::query::{Nix, QueryError};
 use crate::blocking_permit::BlockingPermit;
-use crate::checker::Checker;
+use crate::verifier::NarVerifier;
 use crate::compression::Compression;
 use crate::directory::{NarInfoResponse, FileStamp};
 use crate::hash::{Hash, Hasher};
@@ -166,14 +166,14 @@ impl NixStore {
 
     /// Returns the list of a path's files in the format of `HASH.ls`.
     pub(crate) fn listing(&self, info: &NarInfo) -> io::Result<Vec<u8>> {
-        struct Checking(Checker);
+        struct Checking(NarVerifier);
         impl Sink for Checking {
             fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
                 self.0.update(bytes)
             }
         }
         let out = Shared::default();
-        let mut checking = Checking(Checker::new(&Compression::None, info.nar_size)?.listing(out.clone())?);
+        let mut checking = Checking(NarVerifier::new(&Compression::None, info.nar_size)?.listing(out.clone())?);
         pack(&self.real_path(info), &mut checking)?;
         checking.0.finish()?;
         Ok(std::mem::take(&mut out.0.lock()))

@@ -86,7 +86,7 @@ fn a_built_image_is_shared_and_its_sources_are_not_mounted_over_it() {
 }
 
 #[test]
-fn hostile_files_are_refused() {
+fn malicious_files_are_rejected() {
     let service = "services: {a: {image: b}}\n";
     let level = |n: usize| format!("a{}: &a{} [{}]\n", n + 1, n + 1, format!("*a{n},").repeat(9));
     let bomb = format!("{service}a0: &a0 x\n{}", (0..12).map(level).collect::<String>());

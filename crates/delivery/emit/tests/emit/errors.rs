@@ -6,7 +6,7 @@ use icefield_spec::{Closures, ConfigFile, FileContent, FileMode, NixSource, Pack
 use insta::assert_snapshot;
 
 /// Returns the error for the shop after `change`.
-fn refused(target: Target, change: impl FnOnce(&mut Spec)) -> String {
+fn error_for(target: Target, change: impl FnOnce(&mut Spec)) -> String {
     let mut spec = shop(target == Target::Nix);
     change(&mut spec);
     emit(target, &spec, &[]).expect_err("it cannot be written").to_string()
@@ -79,7 +79,7 @@ fn a_working_directory_that_only_agents_create() {
 #[test]
 fn invalid_options() {
     let of_base = |option: &str, value: serde_json::Value| {
-        refused(Target::Nix, |spec| {
+        error_for(Target::Nix, |spec| {
             let base = spec.bases.values_mut().next().expect("there is a base");
             base.nixos.insert(option.into(), value);
         })
@@ -99,7 +99,7 @@ fn nix(package: &str, program: &str) -> Run {
 #[test]
 fn invalid_packages() {
     let of_cow = |target, package: &str, command: &str| {
-        refused(target, |spec| {
+        error_for(target, |spec| {
             spec.services.retain(|name, _| *name == "cow");
             let unit = &mut spec.services.get_mut("cow").expect("it is declared").unit;
             unit.run = nix(package, command);
@@ -140,7 +140,7 @@ fn inconsistent_node_configs() {
 #[test]
 fn runtime_only_files_and_unsupported_secrets() {
     let of_web = |target: Target, content: FileContent, run: Option<Run>| {
-        refused(target, |spec| {
+        error_for(target, |spec| {
             let file = ConfigFile { content: content.clone(), mode: FileMode::DEFAULT, reload: None };
             let unit = &mut spec.services.get_mut("web").expect("it is declared").unit;
             unit.files.insert("app.toml".into(), file);
@@ -157,7 +157,7 @@ fn runtime_only_files_and_unsupported_secrets() {
     assert_snapshot!(of_web(Target::Nix, secret, Some(Run::Nixos(Box::default()))), @r#"service web of the kind nixos cannot be given the file "app.toml": write it into its modules"#);
     let text = FileContent::Text { text: "x".into() };
     assert_snapshot!(of_web(Target::Nix, text, Some(Run::Microvm(Box::default()))), @r#"service web of the kind microvm cannot be given the file "app.toml": write it into its modules"#);
-    let secret = refused(Target::Nix, |spec| {
+    let secret = error_for(Target::Nix, |spec| {
         let unit = &mut spec.services.get_mut("web").expect("it is declared").unit;
         unit.run = Run::Nixos(Box::default());
         unit.secret_env.insert("KEY".into(), name("key"));

@@ -93,7 +93,7 @@ fn a_job_starts_after_its_volumes_are_mounted() {
 }
 
 #[test]
-fn what_only_nixos_can_do_is_refused() {
+fn nixos_only_kinds_are_rejected() {
     let spec = shop(true);
     let error = emit(Target::Systemd, &spec, &plans(&spec)).expect_err("there are NixOS services");
     assert!(matches!(error, EmitError::Unsupported { .. }));

@@ -26,7 +26,7 @@ pub use self::rounds::serve_rounds;
 pub use self::socket::{call_socket, serve_socket};
 pub use self::ssh::{HostKey, serve_ssh};
 use crate::directories::remove_tree;
-use crate::{Directories, Task, Ticket, random_hex};
+use crate::{Directories, Task, SessionRequest, random_hex};
 
 /// The maximum number of concurrent sessions, in total and per user.
 const MAX_SESSIONS: usize = 128;
@@ -123,7 +123,7 @@ impl Endpoint {
         let span = session_span(&id, principal, &task);
         let directory = SessionDirectory(self.directories.sessions().join(id));
         std::fs::create_dir(&directory.0)?;
-        std::fs::write(directory.0.join(Ticket::FILE), serde_json::to_vec(&Ticket { user: principal.0.clone(), task })?)?;
+        std::fs::write(directory.0.join(SessionRequest::FILE), serde_json::to_vec(&SessionRequest { user: principal.0.clone(), task })?)?;
         let (program, arguments) = self.command.split_first().ok_or(io::ErrorKind::InvalidInput)?;
         let child = Command::new(program)
             .args(arguments)

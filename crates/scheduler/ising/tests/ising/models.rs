@@ -37,7 +37,7 @@ proptest! {
 }
 
 #[test]
-fn refuses_terms_that_make_no_model() {
+fn invalid_terms_are_rejected() {
     let error = |spins, weight| Ising::new(vec![0.0; 2], &[Coupling { spins, weight }]).unwrap_err();
     assert_eq!(error([0, 2], 1.0), InvalidModel::UnknownSpin { spin: 2, spins: 2 });
     assert_eq!(error([1, 1], 1.0), InvalidModel::SelfCoupling(1));

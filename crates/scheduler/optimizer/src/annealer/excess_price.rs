@@ -1,7 +1,7 @@
 use crate::State;
 
 /// The fraction of the search after which capacities may no longer be exceeded.
-const END: f64 = 0.92;
+const END_FRACTION: f64 = 0.92;
 
 /// The initial price for exceeding a capacity by the average need of a replica, as a multiple of the initial temperature.
 const PRICE: f64 = 0.75;
@@ -10,7 +10,7 @@ const PRICE: f64 = 0.75;
 const CHECKS: f64 = 400.0;
 
 /// The factor by which the price rises if it is too low.
-const RISE: f64 = 1.03;
+const PRICE_GROWTH: f64 = 1.03;
 
 /// The price for exceeding capacities, which is allowed for a part of the search. Without that, large replicas could not
 /// move around among small ones.
@@ -53,15 +53,15 @@ impl ExcessPrice {
     /// Updates the price. `spent` is the spent fraction of the search. Returns true if capacities may no longer be exceeded.
     pub(super) fn update(&mut self, spent: f64, state: &mut State<'_>) -> bool {
         let Some(price) = self.price else { return false };
-        if spent >= END {
+        if spent >= END_FRACTION {
             self.price = None;
             return true;
         }
         if spent >= self.next_check {
             self.next_check = spent + 1.0 / CHECKS;
             if !self.was_acceptable {
-                self.price = Some(price * RISE);
-                state.set_penalty(penalty(state, price * RISE));
+                self.price = Some(price * PRICE_GROWTH);
+                state.set_penalty(penalty(state, price * PRICE_GROWTH));
             }
             self.was_acceptable = false;
         }

@@ -9,7 +9,7 @@ const INITIAL_WIDTH: f64 = 0.4;
 const FINAL_WIDTH: f64 = 0.005;
 
 /// The fraction of the search after which only the true cost counts.
-const END: f64 = 0.9;
+const END_FRACTION: f64 = 0.9;
 
 /// The number of times in the whole search that the width is set.
 const UPDATES: f64 = 200.0;
@@ -58,8 +58,8 @@ impl Smoothing {
         let model = state.model();
         let capacities = || model.problem.nodes.iter().flat_map(|node| node.capacity.iter().zip(&model.weight));
         let whole: f64 = capacities().map(|(capacity, weight)| *capacity as f64 * *weight as f64).sum();
-        let share = (INITIAL_WIDTH * (FINAL_WIDTH / INITIAL_WIDTH).powf(spent / END)).min(REACH * state.load_cost() as f64 / whole);
-        if spent < END && share > 0.0 {
+        let share = (INITIAL_WIDTH * (FINAL_WIDTH / INITIAL_WIDTH).powf(spent / END_FRACTION)).min(REACH * state.load_cost() as f64 / whole);
+        if spent < END_FRACTION && share > 0.0 {
             let parabola = |(capacity, weight): (&i64, &i64)| {
                 let width = (*capacity as f64 * share).max(1.0) as f32;
                 (width, *weight as f32 / (4.0 * width))

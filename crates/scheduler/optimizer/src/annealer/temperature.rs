@@ -5,30 +5,30 @@ use crate::random::Random;
 const DESCENT: f64 = 0.03;
 
 /// The initial temperature, as a multiple of the average cost of a worsening change.
-const HOT: f64 = 12.0;
+const INITIAL_TEMPERATURE: f64 = 12.0;
 
 /// The initial temperature while capacities may be exceeded. Less is needed, since fewer changes are rejected.
-const EXCESS_HOT: f64 = 4.0;
+const EXCESS_INITIAL_TEMPERATURE: f64 = 4.0;
 
 /// The initial temperature of later cycles, as a share of that of the first. There are later cycles only if the length of the search is unknown.
 const REHEAT: f64 = 0.3;
 
 /// The temperature down to which a cycle cools slowly, as a share of the average cost of a worsening change. Below it, little changes but
 /// the cheapest moves.
-const COOL: f64 = 5e-3;
+const SLOW_COOLING_FLOOR: f64 = 5e-3;
 
 /// The share of a cycle in which it cools slowly. In the rest it cools fast, until it is cold.
 const COOLING: f64 = 0.85;
 
 /// The temperature that has practically no effect, since costs are whole numbers.
-const COLD: f64 = 0.3;
+const FINAL_TEMPERATURE: f64 = 0.3;
 
 /// The number of steps for each movable replica that justifies the full initial temperature. A shorter search would not cool
 /// down again.
-const STEPS: f64 = 4000.0;
+const FULL_SEARCH_STEPS: f64 = 4000.0;
 
 /// The length of the first cycle if the length of the search is unknown, in steps for each movable replica.
-const FIRST: u64 = 2000;
+const FIRST_CYCLE_STEPS: u64 = 2000;
 
 /// The temperature of simulated annealing, which decides how much worse a layout may become. It falls slowly and rises suddenly.
 #[derive(Debug)]
@@ -48,7 +48,7 @@ pub(super) struct Temperature {
 
 impl Temperature {
     pub(super) fn new(movable: usize) -> Self {
-        let first = FIRST * movable as u64;
+        let first = FIRST_CYCLE_STEPS * movable as u64;
         Self {
             now: 0.0,
             top: 0.0,
@@ -83,11 +83,11 @@ impl Temperature {
                 (self.cycle + 1, 0.0)
             }
         };
-        let cool = (self.common * COOL).max(COLD);
+        let cool = (self.common * SLOW_COOLING_FLOOR).max(FINAL_TEMPERATURE);
         let (share, from, to) = if within < COOLING {
             (within / COOLING, self.top, cool)
         } else {
-            ((within - COOLING) / (1.0 - COOLING), cool, COLD)
+            ((within - COOLING) / (1.0 - COOLING), cool, FINAL_TEMPERATURE)
         };
         self.now = if cycle == 0 { 0.0 } else { from * (to / from).min(1.0).powf(share) };
         let begins = cycle != self.cycle;
@@ -102,7 +102,7 @@ impl Temperature {
 
     /// Returns the expected length of the search as a share of the length that justifies the full initial temperature.
     fn relative_length(&self) -> f64 {
-        (self.expected / self.movable / STEPS).min(1.0)
+        (self.expected / self.movable / FULL_SEARCH_STEPS).min(1.0)
     }
 
     /// Begins a cycle. The temperature is derived from the average cost of random worsening changes.
@@ -118,11 +118,11 @@ impl Temperature {
                 count += 1;
             }
         }
-        self.common = if count == 0 { COLD } else { sum / f64::from(count) };
+        self.common = if count == 0 { FINAL_TEMPERATURE } else { sum / f64::from(count) };
         let affordable = self.relative_length().powi(2);
         let again = if self.cycle > 1 { REHEAT } else { 1.0 };
-        let hot = if allows_excess { EXCESS_HOT } else { HOT };
-        self.top = (self.common * hot * affordable * again).max(COLD);
+        let hot = if allows_excess { EXCESS_INITIAL_TEMPERATURE } else { INITIAL_TEMPERATURE };
+        self.top = (self.common * hot * affordable * again).max(FINAL_TEMPERATURE);
         self.now = self.top;
     }
 }
@@ -172,7 +172,7 @@ mod tests {
         assert!(temperatures[..30].iter().all(|temperature| *temperature == 0.0));
         assert!(temperatures[30..].windows(2).all(|pair| pair[1] < pair[0]));
         assert!(
-            temperatures[30] == 1e6 && (temperatures[1000] - COLD).abs() < 1e-6,
+            temperatures[30] == 1e6 && (temperatures[1000] - FINAL_TEMPERATURE).abs() < 1e-6,
             "{} {}",
             temperatures[30],
             temperatures[1000]

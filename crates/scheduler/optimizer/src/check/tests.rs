@@ -23,7 +23,7 @@ fn rejection(change: impl FnOnce(&mut Problem)) -> String {
 }
 
 #[test]
-fn says_what_is_wrong_and_where() {
+fn errors_name_the_invalid_item() {
     assert_eq!(small().check(), Ok(()));
     let cases = [
         rejection(|problem| problem.nodes[1].capacity = [1, 2].into()),

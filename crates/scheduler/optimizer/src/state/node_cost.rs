@@ -49,7 +49,7 @@ impl State<'_> {
     }
 
     /// Counts the use of a replica that comes to the node (`sign` 1) or leaves it (−1).
-    pub(super) fn use_more(&mut self, model: &Model<'_>, replica: u32, node: u32, sign: i64) {
+    pub(super) fn update_usage(&mut self, model: &Model<'_>, replica: u32, node: u32, sign: i64) {
         let kind = model.kind(replica);
         let base = node as usize * model.resources;
         let over = &mut self.over[base..base + model.resources];

@@ -1,7 +1,7 @@
 use crate::NO_DOMAIN;
 
 /// Up to this many entries in total, the tables are dense arrays, however sparse their contents.
-const SMALL: usize = 1 << 22;
+const MAX_DENSE_ENTRIES: usize = 1 << 22;
 
 /// The number of a service's replicas in each domain of a label, for every pair of service and label that a rule needs.
 #[derive(Debug, Clone)]
@@ -29,7 +29,7 @@ impl Tallies {
         let mut tables = Vec::new();
         for (domains, replicas) in sizes {
             let slots = (2 * replicas as usize + 2).next_power_of_two();
-            if whole <= SMALL || domains as usize <= 4 * slots {
+            if whole <= MAX_DENSE_ENTRIES || domains as usize <= 4 * slots {
                 tables.push(Table { base: dense, mask: 0 });
                 dense += domains as usize;
             } else {
@@ -136,7 +136,7 @@ mod tests {
     #[test]
     fn hash_tables_count_like_a_map() {
         // More domains than plain arrays are used for.
-        let domains = SMALL as u32 + 1;
+        let domains = MAX_DENSE_ENTRIES as u32 + 1;
         let mut tallies = Tallies::new([(domains, 12), (domains, 3)].into_iter());
         let mut model = BTreeMap::new();
         let mut random = Random::new(1);

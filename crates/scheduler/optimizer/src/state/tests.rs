@@ -23,7 +23,7 @@ fn start<'p>(draw: &mut Draw, problem: &'p Problem) -> State<'p> {
 }
 
 /// Returns the cost with the penalty for exceeded capacities, computed from the free amounts of the nodes.
-fn strained(state: &State<'_>) -> i64 {
+fn penalized_cost(state: &State<'_>) -> i64 {
     let excess = state.free.chunks(state.penalty.len()).flat_map(|free| free.iter().zip(&state.penalty));
     state.cost().amount + excess.map(|(free, penalty)| (-free).max(0) * penalty).sum::<i64>()
 }
@@ -33,7 +33,7 @@ fn strained(state: &State<'_>) -> i64 {
 fn check_lenient(before: &State<'_>, after: &State<'_>, predicted: Option<i64>, strict: Option<i64>) {
     assert!(predicted.is_some() || strict.is_none());
     if let Some(change) = predicted {
-        assert_eq!(strained(after) - strained(before), change);
+        assert_eq!(penalized_cost(after) - penalized_cost(before), change);
         assert!(after.broken <= before.broken);
     }
 }
@@ -65,7 +65,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(1500))]
 
     #[test]
-    fn counts_what_the_definitions_say(mut draw in draws()) {
+    fn incremental_costs_match_full_evaluation(mut draw in draws()) {
         let problem = problem(&mut draw);
         let mut state = start(&mut draw, &problem);
         for _ in 0..12 {
@@ -79,7 +79,7 @@ proptest! {
     }
 
     #[test]
-    fn admits_what_breaks_nothing(mut draw in draws()) {
+    fn admits_changes_that_violate_no_rule(mut draw in draws()) {
         let problem = problem(&mut draw);
         let mut state = start(&mut draw, &problem);
         for replica in 0..problem.replicas.len() as u32 {

@@ -10,7 +10,7 @@ use super::state::State;
 const MAX_REPLICAS: usize = 40;
 
 /// The maximum number of placements that are tried in one search.
-const STEPS: usize = 5_000;
+const STEP_BUDGET: usize = 5_000;
 
 /// Places all of `missing` by trying every way to place them together with `may_move`. Returns false and leaves the state
 /// unchanged if it finds none within the limits. Where resources are scarce, there are few ways, so this ends soon.
@@ -35,7 +35,7 @@ pub(super) fn place_all(state: &mut State, missing: &[ReplicaKey], may_move: &[R
     // Replicas with the fewest possible nodes come first. Identical replicas follow one another.
     let name = |trial: &Trial| state.world.service(trial.key.service).name.clone();
     trials.sort_by_key(|trial| (trial.choice, Reverse(trial.size), name(trial), trial.key.index));
-    let mut steps = STEPS;
+    let mut steps = STEP_BUDGET;
     // A replica that was placed later may violate a rule of an earlier one, so check all of them.
     let placed =
         place_from(state, &trials, 0, None, &mut steps) && trials.iter().all(|trial| breaks_no_rule(state, trial.key));

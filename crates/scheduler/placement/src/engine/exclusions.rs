@@ -7,7 +7,7 @@ use crate::Exclusion;
 use crate::rules::{ExcludedNode, HardRule, NewNodeValue, Pin, Remedy, SimilarNode};
 
 /// The number of nodes that are named as examples.
-pub(super) const EXAMPLES: usize = 3;
+pub(super) const MAX_EXAMPLES: usize = 3;
 
 /// Returns the rules that keep a replica of `group` off the nodes, each with the smallest change that would let one in. The node `except`
 /// is omitted.
@@ -30,15 +30,15 @@ pub(crate) fn exclusions(state: &State, group: &Group, pin: Option<&Pin>, except
             admitting.extend(waits_for_gang.then_some(node));
             continue;
         };
-        let nearness = (broken.count(), rule.distance(state, node));
+        let proximity = (broken.count(), rule.distance(state, node));
         let tally =
-            tallies[first].get_or_insert(ExcludedNodes { nodes: 0, examples: Vec::new(), nearness, nearest: node });
+            tallies[first].get_or_insert(ExcludedNodes { nodes: 0, examples: Vec::new(), proximity, nearest: node });
         tally.nodes += 1;
-        if tally.examples.len() < EXAMPLES {
+        if tally.examples.len() < MAX_EXAMPLES {
             tally.examples.push(world.name(node).clone());
         }
-        if nearness < tally.nearness {
-            tally.nearness = nearness;
+        if proximity < tally.proximity {
+            tally.proximity = proximity;
             tally.nearest = node;
         }
     }
@@ -64,7 +64,7 @@ struct ExcludedNodes {
     nodes: u64,
     examples: Vec<Name>,
     /// The number of further rules that exclude the nearest node, and its distance from satisfying this one.
-    nearness: (usize, u64),
+    proximity: (usize, u64),
     nearest: NodeId,
 }
 

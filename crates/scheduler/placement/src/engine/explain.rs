@@ -11,7 +11,7 @@ use crate::rules::{HardRule, POINT, Pin, SoftRule};
 use crate::{Alternative, Explanation, ScorePart};
 
 /// The number of alternative nodes that are shown.
-const ALTERNATIVES: usize = 3;
+const MAX_ALTERNATIVES: usize = 3;
 
 /// Explains a replica's assignment, with the score that each node would get if only this replica were placed now. Leaves `state` unchanged.
 pub(crate) fn explain(state: &mut State, key: ReplicaKey) -> Option<Explanation> {
@@ -26,7 +26,7 @@ pub(crate) fn explain(state: &mut State, key: ReplicaKey) -> Option<Explanation>
     let mut ranked = others(state, &group, pin.as_ref(), here);
     // The sort is stable, so ties are broken by node name.
     ranked.sort_by_key(|(points, _)| Reverse(*points));
-    ranked.truncate(ALTERNATIVES);
+    ranked.truncate(MAX_ALTERNATIVES);
     let parts = |node: NodeId| -> Vec<ScorePart> {
         let part = |rule: &dyn SoftRule| ScorePart {
             rule: rule.name(&state.world),

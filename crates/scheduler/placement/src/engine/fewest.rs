@@ -6,17 +6,17 @@ use crate::Schedulability;
 
 impl State {
     /// Returns the smallest number of replicas that `service` has in a domain of `label`, among the domains that `rules` allow.
-    pub(crate) fn fewest(&self, service: ServiceId, slot: usize, label: LabelId, rules: &Rules) -> u32 {
-        self.tally(service).fewest(slot, || self.eligible(label, rules))
+    pub(crate) fn min_count(&self, service: ServiceId, slot: usize, label: LabelId, rules: &Rules) -> u32 {
+        self.tally(service).min_count(slot, || self.eligible(label, rules))
     }
 
-    /// Caches [`Self::fewest`] until the decision is undone.
-    pub(crate) fn cache_fewest(&mut self, service: ServiceId, slot: usize, label: LabelId, rules: &Rules) {
-        if !self.cached_fewest.contains(&service) {
-            self.cached_fewest.push(service);
+    /// Caches [`Self::min_count`] until the decision is undone.
+    pub(crate) fn cache_min_count(&mut self, service: ServiceId, slot: usize, label: LabelId, rules: &Rules) {
+        if !self.cached_min_counts.contains(&service) {
+            self.cached_min_counts.push(service);
         }
         let eligible = self.eligible(label, rules);
-        self.tallies[service.at()].cache_fewest(slot, eligible);
+        self.tallies[service.at()].cache_min_count(slot, eligible);
     }
 
     /// Tells for each domain of `label` whether it has a node that `rules` admit and that keeps its replicas.

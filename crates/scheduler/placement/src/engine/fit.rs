@@ -10,7 +10,7 @@ use super::lower::{Purpose, lower};
 use super::state::State;
 
 /// The repacking budget, in search steps per replica and per node.
-const STEPS: u64 = 100;
+const STEP_BUDGET: u64 = 100;
 
 /// The largest fleet that is repacked. In larger ones the search would take too long, so replicas that do not fit stay pending.
 const MAX_REPLICAS: usize = 5_000;
@@ -33,13 +33,13 @@ fn search_repacking(state: &mut State, evictions: &mut Evictions) -> bool {
     let Ok(start) = search::State::new(&lowered.problem, &lowered.layout).map(|start| start.cost()) else {
         return false;
     };
-    let steps = STEPS * (lowered.replicas.len() + lowered.nodes.len()) as u64;
+    let steps = STEP_BUDGET * (lowered.replicas.len() + lowered.nodes.len()) as u64;
     let effort = search::Effort { seed: 0, threads: 1, steps: Some(steps), stop: &|| false, spent: None };
     let Ok(found) = search::improve(&lowered.problem, &lowered.layout, &effort, &mut |_| ()) else { return false };
     if found.cost.unplaced >= start.unplaced {
         return false;
     }
-    let layout = first_come(&lowered.problem, found.assignment);
+    let layout = prefer_lowest_indexes(&lowered.problem, found.assignment);
     apply(state, &lowered, &layout, evictions, &EvictionReason::Repacked)
 }
 
@@ -78,7 +78,7 @@ fn try_all(state: &mut State, missing: &[ReplicaKey], evictions: &mut Evictions)
 }
 
 /// Rearranges `layout` so that, among identical new replicas, those with the lowest indexes are the ones that are placed.
-fn first_come(problem: &search::Problem, mut layout: Vec<Option<u32>>) -> Vec<Option<u32>> {
+fn prefer_lowest_indexes(problem: &search::Problem, mut layout: Vec<Option<u32>>) -> Vec<Option<u32>> {
     let mut alike: BTreeMap<u32, Vec<usize>> = BTreeMap::new();
     for (at, replica) in problem.replicas.iter().enumerate().filter(|(_, replica)| replica.start.is_none()) {
         alike.entry(replica.kind).or_default().push(at);

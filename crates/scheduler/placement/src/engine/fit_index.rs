@@ -6,7 +6,7 @@ use super::state::State;
 use crate::rules::{Fill, SoftRule};
 
 /// The capacity of the LRU cache of indexes.
-const CACHED: usize = 64;
+const CACHE_CAPACITY: usize = 64;
 
 /// For each requested replica size, the nodes that fit one more such replica, cheapest first. This finds the best node for a single replica
 /// without scanning all nodes.
@@ -18,7 +18,7 @@ pub(crate) struct FitIndexes {
     log: ChangeLog,
     /// The [generation](crate::engine::World::generation) of the world that the ranks belong to.
     generation: u64,
-    asked: u64,
+    last_used: u64,
 }
 
 #[derive(Debug, Default)]
@@ -29,7 +29,7 @@ pub(crate) struct FitIndex {
     entries: Vec<Option<(i64, u32)>>,
     /// The number of the last change that is taken into account.
     known: u64,
-    asked: u64,
+    last_used: u64,
 }
 
 impl FitIndexes {
@@ -46,14 +46,14 @@ impl FitIndexes {
             self.generation = state.world.generation();
             self.orders.clear();
         }
-        self.asked += 1;
+        self.last_used += 1;
         if !self.orders.contains_key(size) {
-            if self.orders.len() >= CACHED {
+            if self.orders.len() >= CACHE_CAPACITY {
                 #[expect(
                     clippy::disallowed_methods,
                     reason = "no two values of `asked` are equal, so the order does not matter"
                 )]
-                let oldest = self.orders.iter().min_by_key(|(_, order)| order.asked).map(|(size, _)| size.clone());
+                let oldest = self.orders.iter().min_by_key(|(_, order)| order.last_used).map(|(size, _)| size.clone());
                 if let Some(oldest) = oldest {
                     self.orders.remove(&oldest);
                 }
@@ -70,7 +70,7 @@ impl FitIndexes {
             }
         }
         order.known = self.log.now();
-        order.asked = self.asked;
+        order.last_used = self.last_used;
         order
     }
 }

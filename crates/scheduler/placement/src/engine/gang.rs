@@ -8,14 +8,14 @@ use icefield_spec::ReplicaIndex;
 
 use super::group::Group;
 use super::id::{NodeId, ReplicaKey};
-use super::exclusions::EXAMPLES;
+use super::exclusions::MAX_EXAMPLES;
 use super::place::place_each;
 use super::preempt;
 use super::state::State;
 use crate::Exclusion;
 
 /// The maximum number of domains that are tried, besides that of the best node.
-const DOMAINS: usize = 8;
+const MAX_DOMAINS: usize = 8;
 
 /// Places all of `indexes` without preemption. Returns false, with the state unchanged, if they do not all fit.
 pub(super) fn place(state: &mut State, group: &Arc<Group>, indexes: &[ReplicaIndex]) -> bool {
@@ -76,7 +76,7 @@ fn domains_by_capacity(state: &mut State, group: &Group, min: u64) -> Vec<NodeId
     }
     group.hard.iter().for_each(|rule| rule.prepare(state));
     let domains = domain_capacities(state, group, group.candidates(state, true));
-    domains.into_iter().filter(|(room, _)| *room >= min).take(DOMAINS).map(|(_, node)| node).collect()
+    domains.into_iter().filter(|(capacity, _)| *capacity >= min).take(MAX_DOMAINS).map(|(_, node)| node).collect()
 }
 
 /// Returns the number of replicas that fit on `nodes` in each domain, with the domain's first node, largest first.
@@ -88,11 +88,11 @@ fn domain_capacities(state: &State, group: &Group, nodes: Vec<NodeId>) -> Vec<(u
         let times =
             state.free(node).iter().zip(&group.need).filter(|(_, need)| **need > 0).map(|(free, need)| free / need);
         let domain = columns.iter().map(|label| world.column(*label).value(node)).collect();
-        let (room, _) = domains.entry(domain).or_insert((0, node));
-        *room = room.saturating_add(times.min().map_or(u64::MAX, |times| times.max(0).unsigned_abs()));
+        let (capacity, _) = domains.entry(domain).or_insert((0, node));
+        *capacity = capacity.saturating_add(times.min().map_or(u64::MAX, |times| times.max(0).unsigned_abs()));
     }
     let mut domain_capacities: Vec<(u64, NodeId)> = domains.into_values().collect();
-    domain_capacities.sort_by_key(|(room, _)| Reverse(*room));
+    domain_capacities.sort_by_key(|(capacity, _)| Reverse(*capacity));
     domain_capacities
 }
 
@@ -110,12 +110,12 @@ pub(super) fn explain(state: &State, group: &Group, admitting: Vec<NodeId>, reas
         return;
     }
     let nodes = admitting.len() as u64;
-    let examples = admitting.iter().take(EXAMPLES).map(|node| state.world.name(*node).clone()).collect();
+    let examples = admitting.iter().take(MAX_EXAMPLES).map(|node| state.world.name(*node).clone()).collect();
     let within: String = shared_labels(state, group).map(|label| format!(" in one {label}")).collect();
     let fix = match (group.quota_left(state), domain_capacities(state, group, admitting).first()) {
         (left, _) if left < missing => format!("raise the namespace's quota, which allows {left} of them"),
-        (_, Some((room, _))) if *room < missing => {
-            format!("add capacity for {missing}{within}, where only {room} can fit, or drop gang")
+        (_, Some((capacity, _))) if *capacity < missing => {
+            format!("add capacity for {missing}{within}, where only {capacity} can fit, or drop gang")
         }
         _ => format!("let the other rules admit all {missing} at once{within}, or drop gang"),
     };

@@ -271,8 +271,8 @@ impl<'a> Lowering<'a> {
                     made.even.push(search::Even { label, step });
                 }
             }
-            for (company, links) in [(&rules.affinity, &mut made.near), (&rules.anti_affinity, &mut made.apart)] {
-                for other in company {
+            for (affinity_rule, links) in [(&rules.affinity, &mut made.near), (&rules.anti_affinity, &mut made.apart)] {
+                for other in affinity_rule {
                     let (Some(id), Some(column)) =
                         (self.state.world.find_service(&other.service), self.column(&other.label))
                     else {

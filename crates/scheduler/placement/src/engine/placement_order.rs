@@ -109,8 +109,8 @@ fn depth(state: &State, service: ServiceId, known: &mut BTreeMap<ServiceId, usiz
 
 fn affinity_targets(state: &State, service: ServiceId, other: ServiceId) -> bool {
     let name = &state.world.service(other).name;
-    let mut company = state.world.service(service).demands.iter().flat_map(|demand| &demand.rules.affinity);
-    company.any(|company| company.service == *name)
+    let mut affinity_rule = state.world.service(service).demands.iter().flat_map(|demand| &demand.rules.affinity);
+    affinity_rule.any(|affinity_rule| affinity_rule.service == *name)
 }
 
 #[cfg(test)]

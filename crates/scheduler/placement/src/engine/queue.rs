@@ -9,7 +9,7 @@ use crate::rules::{ByDomain, Fill, SoftRule};
 
 /// The maximum number of labels with a level of their own in the tree. If a service is spread over more labels, the heaps of single nodes
 /// handle the others.
-const LEVELS: usize = 4;
+const MAX_LEVELS: usize = 4;
 
 /// A node's score and rank. The higher score wins, then the lower rank.
 pub(super) type Ranked = (i64, Reverse<u32>);
@@ -175,7 +175,7 @@ impl RulesByLevel {
         let gated = group.hard.iter().filter(|rule| rule.may_admit_later()).filter_map(|rule| rule.label());
         let mut levels: Vec<Level> = Vec::new();
         for label in shared.chain(gated.filter(|label| !world.column(*label).is_unique())) {
-            if levels.len() < LEVELS && !levels.iter().any(|level| level.label == label) {
+            if levels.len() < MAX_LEVELS && !levels.iter().any(|level| level.label == label) {
                 levels.push(Level { label, soft: Vec::new(), gates: Vec::new() });
             }
         }

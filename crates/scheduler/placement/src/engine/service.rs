@@ -4,7 +4,7 @@ use icefield_spec::{ReplicaIndex, ServiceName};
 
 use super::group::Group;
 use super::id::{NodeId, ServiceId};
-use super::side::Side;
+use super::side::ReplicaSubset;
 use crate::Demand;
 
 /// A service that is declared or that a rule of another service mentions.
@@ -67,9 +67,9 @@ impl Service {
     }
 
     /// Returns the number of desired replicas of a side.
-    pub(crate) fn count(&self, side: Side) -> usize {
+    pub(crate) fn count(&self, side: ReplicaSubset) -> usize {
         match side {
-            Side::All => self.replicas.len(),
+            ReplicaSubset::All => self.replicas.len(),
             side => {
                 self.demands.iter().filter(|demand| side.counts(demand.beside)).map(|demand| demand.indexes.len()).sum()
             }

@@ -5,23 +5,23 @@ use crate::Demand;
 /// While a service has a parallel set of replicas, as in a blue/green rollout, only one of the two sets will survive, so each is spread
 /// independently. Otherwise all replicas are in the main set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum Side {
+pub(crate) enum ReplicaSubset {
     /// All replicas.
     #[default]
     All,
     /// The main set, while a parallel set exists.
-    Own,
+    Main,
     /// The parallel set.
-    Beside,
+    Parallel,
 }
 
-impl Side {
+impl ReplicaSubset {
     /// Returns the set of replicas that the rules of `demand` count.
     pub(crate) fn of(demand: &Demand, has_parallel_set: bool) -> Self {
         match (has_parallel_set, demand.beside) {
             (false, _) => Self::All,
-            (true, false) => Self::Own,
-            (true, true) => Self::Beside,
+            (true, false) => Self::Main,
+            (true, true) => Self::Parallel,
         }
     }
 
@@ -29,8 +29,8 @@ impl Side {
     pub(crate) const fn counts(self, beside: bool) -> bool {
         match self {
             Self::All => true,
-            Self::Own => !beside,
-            Self::Beside => beside,
+            Self::Main => !beside,
+            Self::Parallel => beside,
         }
     }
 }

@@ -9,7 +9,7 @@ use super::id::{LabelId, NodeId, QuotaId, ReplicaKey, ServiceId};
 use super::fit_index::{FitIndex, FitIndexes};
 use super::port_set::PortSet;
 use super::service::Binding;
-use super::side::Side;
+use super::side::ReplicaSubset;
 use super::tally::Tally;
 use super::quota_usage::QuotaUsage;
 use super::world::World;
@@ -38,8 +38,8 @@ pub(crate) struct State {
     pub(crate) work_queue: WorkQueue,
     steps: Option<Vec<Step>>,
     fit_indexes: FitIndexes,
-    /// The services for which [`Self::fewest`] is cached.
-    pub(super) cached_fewest: Vec<ServiceId>,
+    /// The services for which [`Self::min_count`] is cached.
+    pub(super) cached_min_counts: Vec<ServiceId>,
 }
 
 /// An entry of the undo log.
@@ -68,7 +68,7 @@ impl State {
             work_queue: WorkQueue::default(),
             steps: None,
             fit_indexes: FitIndexes::default(),
-            cached_fewest: Vec::new(),
+            cached_min_counts: Vec::new(),
         }
     }
 
@@ -126,7 +126,7 @@ impl State {
     }
 
     /// Starts to count that side of `service` by `label`. Returns the slot under which [`Tally`] has the counts.
-    pub(crate) fn count_by(&mut self, service: ServiceId, side: Side, label: LabelId) -> usize {
+    pub(crate) fn count_by(&mut self, service: ServiceId, side: ReplicaSubset, label: LabelId) -> usize {
         self.grow();
         self.tallies[service.at()].count_by(label, side, &self.world.columns)
     }
@@ -197,7 +197,7 @@ impl State {
     pub(crate) fn undo(&mut self) {
         self.undo_to(0);
         self.steps = None;
-        for service in std::mem::take(&mut self.cached_fewest) {
+        for service in std::mem::take(&mut self.cached_min_counts) {
             self.tallies[service.at()].drop_caches();
         }
     }

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use super::column::LabelColumns;
 use super::id::{DomainId, LabelId, NodeId};
 use super::id_map::CountMap;
-use super::side::Side;
+use super::side::ReplicaSubset;
 
 /// The numbers of one service's placed replicas, of all revisions, by node and by domain.
 #[derive(Debug, Clone, Default)]
@@ -23,7 +23,7 @@ pub(crate) struct Tally {
 #[derive(Debug, Clone)]
 struct Slot {
     label: LabelId,
-    side: Side,
+    side: ReplicaSubset,
     counts: CountMap,
     /// Present while the smallest count is cached.
     histogram: Option<CountHistogram>,
@@ -47,7 +47,7 @@ impl CountHistogram {
         histogram
     }
 
-    fn fewest(&self) -> u32 {
+    fn min_count(&self) -> u32 {
         self.domains.first_key_value().map_or(0, |(count, _)| *count)
     }
 
@@ -91,53 +91,53 @@ impl Tally {
         self.by_label[slot].counts.iter().map(|(domain, count)| (DomainId(domain), count))
     }
 
-    /// Returns the smallest count of any `eligible` domain. It is cached once [`Self::cache_fewest`] was called.
-    pub(crate) fn fewest(&self, slot: usize, eligible: impl FnOnce() -> Vec<bool>) -> u32 {
+    /// Returns the smallest count of any `eligible` domain. It is cached once [`Self::cache_min_count`] was called.
+    pub(crate) fn min_count(&self, slot: usize, eligible: impl FnOnce() -> Vec<bool>) -> u32 {
         let slot = &self.by_label[slot];
         match &slot.histogram {
-            Some(histogram) => histogram.fewest(),
-            None => CountHistogram::new(eligible(), &slot.counts).fewest(),
+            Some(histogram) => histogram.min_count(),
+            None => CountHistogram::new(eligible(), &slot.counts).min_count(),
         }
     }
 
     /// Caches the smallest count of any `eligible` domain and keeps it up to date.
-    pub(crate) fn cache_fewest(&mut self, slot: usize, eligible: Vec<bool>) {
+    pub(crate) fn cache_min_count(&mut self, slot: usize, eligible: Vec<bool>) {
         let slot = &mut self.by_label[slot];
         slot.histogram = Some(CountHistogram::new(eligible, &slot.counts));
     }
 
-    /// Drops the caches of [`Self::cache_fewest`].
+    /// Drops the caches of [`Self::cache_min_count`].
     pub(crate) fn drop_caches(&mut self) {
         self.by_label.iter_mut().for_each(|slot| slot.histogram = None);
     }
 
     /// Returns the number of placed replicas of a side.
-    pub(crate) fn total_of(&self, side: Side) -> u32 {
+    pub(crate) fn total_of(&self, side: ReplicaSubset) -> u32 {
         match side {
-            Side::All => self.total,
-            Side::Own => self.total - self.beside,
-            Side::Beside => self.beside,
+            ReplicaSubset::All => self.total,
+            ReplicaSubset::Main => self.total - self.beside,
+            ReplicaSubset::Parallel => self.beside,
         }
     }
 
     /// Returns the number of replicas of a side on `node`.
-    fn on_of(&self, node: NodeId, side: Side) -> u32 {
+    fn on_of(&self, node: NodeId, side: ReplicaSubset) -> u32 {
         let all = self.by_node.get(node.0);
         let beside = self.beside_by_node.get(node.0);
         match side {
-            Side::All => all,
-            Side::Own => all - beside,
-            Side::Beside => beside,
+            ReplicaSubset::All => all,
+            ReplicaSubset::Main => all - beside,
+            ReplicaSubset::Parallel => beside,
         }
     }
 
     /// Returns the slot that counts this side by `label`, if there is one.
-    pub(crate) fn slot(&self, label: LabelId, side: Side) -> Option<usize> {
+    pub(crate) fn slot(&self, label: LabelId, side: ReplicaSubset) -> Option<usize> {
         self.by_label.iter().position(|slot| slot.label == label && slot.side == side)
     }
 
     /// Returns the slot that counts this side by `label`, and creates it on first use.
-    pub(crate) fn count_by(&mut self, label: LabelId, side: Side, columns: &LabelColumns) -> usize {
+    pub(crate) fn count_by(&mut self, label: LabelId, side: ReplicaSubset, columns: &LabelColumns) -> usize {
         if let Some(known) = self.slot(label, side) {
             return known;
         }

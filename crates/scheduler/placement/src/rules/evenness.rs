@@ -1,7 +1,7 @@
 use icefield_spec::Spread;
 
 use super::{ByDomain, POINT, SoftRule};
-use crate::engine::{LabelId, NodeId, ServiceId, Side, State, World};
+use crate::engine::{LabelId, NodeId, ServiceId, ReplicaSubset, State, World};
 
 /// The cost in points of each replica in the same domain, under the first spread of a service. Each further spread
 /// costs half as much as the one before.
@@ -21,14 +21,14 @@ pub(crate) fn step_of(spread: &Spread, position: usize) -> i64 {
 /// A node without the label could be in any domain. So it counts as if it shared one with every desired replica of the service.
 pub(super) struct Evenness {
     service: ServiceId,
-    side: Side,
+    side: ReplicaSubset,
     label: LabelId,
     slot: usize,
     step: i64,
 }
 
 impl Evenness {
-    pub(super) fn new(service: ServiceId, side: Side, label: LabelId, slot: usize, step: i64) -> Self {
+    pub(super) fn new(service: ServiceId, side: ReplicaSubset, label: LabelId, slot: usize, step: i64) -> Self {
         Self { service, side, label, slot, step }
     }
 
@@ -79,8 +79,8 @@ impl SoftRule for Evenness {
     fn upper_bound(&self, state: &State) -> Option<i64> {
         let tally = state.tally(self.service);
         let empty = tally.domains(self.slot) < state.world.column(self.label).len();
-        let fewest = if empty { None } else { tally.counts(self.slot).map(|(_, count)| count).min() };
-        Some(self.cost(fewest.unwrap_or(0) as usize))
+        let min_count = if empty { None } else { tally.counts(self.slot).map(|(_, count)| count).min() };
+        Some(self.cost(min_count.unwrap_or(0) as usize))
     }
 
     fn fact(&self, state: &State, node: NodeId) -> String {

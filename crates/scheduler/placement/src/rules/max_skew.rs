@@ -1,14 +1,14 @@
 use icefield_spec::{Condition, Rules};
 
 use super::{AppliesTo, ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
-use crate::engine::{LabelId, NodeId, ServiceId, Side, State, World};
+use crate::engine::{LabelId, NodeId, ServiceId, ReplicaSubset, State, World};
 
 /// Hard rule at scheduling time: no domain exceeds the least populated one by more than `max` replicas of the service. Only domains with an
 /// eligible node count. Nodes without the label are excluded.
 #[derive(Debug, Clone)]
 pub(super) struct MaxSkew {
     service: ServiceId,
-    side: Side,
+    side: ReplicaSubset,
     label: LabelId,
     slot: usize,
     max: u32,
@@ -16,7 +16,7 @@ pub(super) struct MaxSkew {
 }
 
 impl MaxSkew {
-    pub(super) fn new(service: ServiceId, side: Side, label: LabelId, slot: usize, max: u32, rules: &Rules) -> Self {
+    pub(super) fn new(service: ServiceId, side: ReplicaSubset, label: LabelId, slot: usize, max: u32, rules: &Rules) -> Self {
         Self { service, side, label, slot, max, rules: rules.clone() }
     }
 
@@ -29,15 +29,15 @@ impl MaxSkew {
         self.label == label
     }
 
-    fn fewest(&self, state: &State) -> u32 {
-        state.fewest(self.service, self.slot, self.label, &self.rules)
+    fn min_count(&self, state: &State) -> u32 {
+        state.min_count(self.service, self.slot, self.label, &self.rules)
     }
 
     /// Returns the skew with one more replica on `node`; `None` if the node has no such label.
     fn skew(&self, state: &State, node: NodeId) -> Option<u32> {
         let domain = state.world.column(self.label).domain(node)?;
         let count = state.tally(self.service).within(self.slot, domain).saturating_add(1);
-        Some(count.saturating_sub(self.fewest(state)))
+        Some(count.saturating_sub(self.min_count(state)))
     }
 
     fn raise(&self, state: &State, to: u32) -> String {
@@ -89,10 +89,10 @@ impl HardRule for MaxSkew {
     fn retain_admitted(&self, state: &State, nodes: &mut Vec<NodeId>) {
         let column = state.world.column(self.label);
         let tally = state.tally(self.service);
-        let fewest = self.fewest(state);
+        let min_count = self.min_count(state);
         nodes.retain(|node| {
             let domain = column.domain(*node);
-            domain.is_some_and(|domain| tally.within(self.slot, domain) < self.max.saturating_add(fewest))
+            domain.is_some_and(|domain| tally.within(self.slot, domain) < self.max.saturating_add(min_count))
         });
     }
 
@@ -105,11 +105,11 @@ impl HardRule for MaxSkew {
     }
 
     fn prepare(&self, state: &mut State) {
-        state.cache_fewest(self.service, self.slot, self.label, &self.rules);
+        state.cache_min_count(self.service, self.slot, self.label, &self.rules);
     }
 
     fn phase(&self, state: &State) -> u64 {
-        self.fewest(state).into()
+        self.min_count(state).into()
     }
 
     fn label(&self) -> Option<LabelId> {

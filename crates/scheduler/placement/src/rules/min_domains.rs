@@ -1,18 +1,18 @@
 use super::{ExcludedNode, HardRule, NewNodeValue, Remedy, SimilarNode};
-use crate::engine::{LabelId, NodeId, ServiceId, Side, State, World};
+use crate::engine::{LabelId, NodeId, ServiceId, ReplicaSubset, State, World};
 
 /// Hard rule: the service's replicas are in at least `min` domains once all are placed. A node without the label is in no domain.
 #[derive(Debug, Clone)]
 pub(super) struct MinDomains {
     service: ServiceId,
-    side: Side,
+    side: ReplicaSubset,
     label: LabelId,
     slot: usize,
     min: u32,
 }
 
 impl MinDomains {
-    pub(super) fn new(service: ServiceId, side: Side, label: LabelId, slot: usize, min: u32) -> Self {
+    pub(super) fn new(service: ServiceId, side: ReplicaSubset, label: LabelId, slot: usize, min: u32) -> Self {
         Self { service, side, label, slot, min }
     }
 
@@ -26,7 +26,7 @@ impl MinDomains {
     }
 
     /// Returns the most domains that the service can still reach if the next replica goes to a domain that already has one.
-    fn within_reach(&self, state: &State) -> usize {
+    fn reachable_domains(&self, state: &State) -> usize {
         let tally = state.tally(self.service);
         tally.domains(self.slot) + self.wanted(state).saturating_sub(tally.total_of(self.side) as usize + 1)
     }
@@ -48,7 +48,7 @@ impl HardRule for MinDomains {
 
     fn admits(&self, state: &State, node: NodeId) -> bool {
         let min = self.min as usize;
-        self.wanted(state) >= min && (self.is_new(state, node) || self.within_reach(state) >= min)
+        self.wanted(state) >= min && (self.is_new(state, node) || self.reachable_domains(state) >= min)
     }
 
     fn may_admit_later(&self) -> bool {
@@ -56,7 +56,7 @@ impl HardRule for MinDomains {
     }
 
     fn phase(&self, state: &State) -> u64 {
-        (self.within_reach(state) >= self.min as usize).into()
+        (self.reachable_domains(state) >= self.min as usize).into()
     }
 
     fn label(&self) -> Option<LabelId> {
@@ -78,7 +78,7 @@ impl HardRule for MinDomains {
     fn remedy(&self, excluded: &ExcludedNode<'_>) -> Remedy {
         let label = &excluded.state.world.column(self.label).label;
         let reach =
-            if self.is_new(excluded.state, excluded.node) { usize::MAX } else { self.within_reach(excluded.state) };
+            if self.is_new(excluded.state, excluded.node) { usize::MAX } else { self.reachable_domains(excluded.state) };
         Remedy::new(
             match reach.min(self.wanted(excluded.state)) {
                 0 => format!("drop the min_domains of spread {label}"),

@@ -9,7 +9,7 @@ use super::min_domains::MinDomains;
 use super::spread_max::SpreadMax;
 use super::traffic::Traffic;
 use crate::Demand;
-use crate::engine::{LabelId, ServiceId, Side, State};
+use crate::engine::{LabelId, ServiceId, ReplicaSubset, State};
 
 /// The rules that all replicas of a service share, whatever their revision.
 ///
@@ -35,7 +35,7 @@ pub(super) struct Spreads {
 }
 
 impl Spreads {
-    fn add(&mut self, state: &mut State, service: ServiceId, side: Side, demand: &Demand) {
+    fn add(&mut self, state: &mut State, service: ServiceId, side: ReplicaSubset, demand: &Demand) {
         for spread in &demand.rules.spread {
             if spread.max.is_none() && spread.max_skew.is_none() && spread.min_domains.is_none() {
                 continue;
@@ -70,17 +70,17 @@ impl ServiceRules {
         let mut rules = Self { has_parallel_set, ..Self::default() };
         for demand in demands.iter().filter(|demand| !demand.indexes.is_empty()) {
             rules.one_per_node |= demand.one_per_node;
-            let side = Side::of(demand, has_parallel_set);
+            let side = ReplicaSubset::of(demand, has_parallel_set);
             rules.spreads[usize::from(demand.beside)].add(state, service, side, demand);
             for other in &demand.rules.affinity {
-                let (id, label, slot) = rules.company(state, &other.service, &other.label);
+                let (id, label, slot) = rules.affinity_rule(state, &other.service, &other.label);
                 let rule = AffinityRule::new(service, id, label, slot);
                 if !rules.near.contains(&rule) {
                     rules.near.push(rule);
                 }
             }
             for other in &demand.rules.anti_affinity {
-                let (id, label, slot) = rules.company(state, &other.service, &other.label);
+                let (id, label, slot) = rules.affinity_rule(state, &other.service, &other.label);
                 rules.add_anti_affinity(AntiAffinityRule::new(service, id, label, slot, false));
             }
             for other in demand.rules.talks_to.keys() {
@@ -97,10 +97,10 @@ impl ServiceRules {
         &self.spreads[usize::from(demand.beside)]
     }
 
-    fn company(&mut self, state: &mut State, other: &ServiceName, label: &str) -> (ServiceId, LabelId, usize) {
+    fn affinity_rule(&mut self, state: &mut State, other: &ServiceName, label: &str) -> (ServiceId, LabelId, usize) {
         let id = self.mention(state, other);
         let label = state.world.columns.intern(label, &state.world.nodes);
-        let slot = state.count_by(id, Side::All, label);
+        let slot = state.count_by(id, ReplicaSubset::All, label);
         (id, label, slot)
     }
 
@@ -129,7 +129,7 @@ impl ServiceRules {
                 }
                 for rule in demand.rules.anti_affinity.iter().filter(|rule| rule.service == name) {
                     let label = state.world.columns.intern(&rule.label, &state.world.nodes);
-                    let slot = state.count_by(other, Side::All, label);
+                    let slot = state.count_by(other, ReplicaSubset::All, label);
                     self.add_anti_affinity(AntiAffinityRule::new(service, other, label, slot, true));
                 }
             }

@@ -39,7 +39,7 @@ pub(crate) fn fleet() -> impl Strategy<Value = Fleet> {
 }
 
 /// Generates a fleet without transient resources, in which a replica that has just moved is in nobody's way.
-pub(crate) fn still_fleet() -> impl Strategy<Value = Fleet> {
+pub(crate) fn fleet_without_transients() -> impl Strategy<Value = Fleet> {
     fleet().prop_map(|mut fleet| {
         fleet.objective.transient.clear();
         fleet
@@ -49,7 +49,7 @@ pub(crate) fn still_fleet() -> impl Strategy<Value = Fleet> {
 /// Generates a still fleet in which an evicted replica frees capacity only on its own node. In other fleets it can also free capacity
 /// elsewhere, for a replica that was tried before and would have to evict others in turn. The engine does that only in its next decision.
 pub(crate) fn simple_fleet() -> impl Strategy<Value = Fleet> {
-    (still_fleet(), any::<bool>()).prop_map(|(mut fleet, priorities)| {
+    (fleet_without_transients(), any::<bool>()).prop_map(|(mut fleet, priorities)| {
         // A service never preempts its own other revision, so both get the same priority.
         for demands in fleet.services.values_mut() {
             let first = demands.first().map_or(0, |demand| demand.priority);

@@ -6,7 +6,7 @@ use icefield_placement::{Assignment, Balance, Demand, ReplicaId, ScorePart, Weig
 use icefield_spec::{Layout, Rules, ServiceName, Spread};
 use proptest::prelude::*;
 
-use crate::cases::still_fleet;
+use crate::cases::fleet_without_transients;
 use crate::checker::{demand_of, has, kept, label_of, limit, need, placed, resources};
 use crate::config;
 use crate::fleet::Fleet;
@@ -191,7 +191,7 @@ proptest! {
     #![proptest_config(config())]
 
     #[test]
-    fn points_are_what_the_placement_gains(mut fleet in still_fleet()) {
+    fn points_are_what_the_placement_gains(mut fleet in fleet_without_transients()) {
         fleet.services.values_mut().for_each(|demands| demands.truncate(1));
         let settled = fleet.after(&fleet.solve());
         let mut engine = settled.engine();

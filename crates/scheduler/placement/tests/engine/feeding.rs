@@ -59,7 +59,7 @@ proptest! {
     }
 
     #[test]
-    fn an_engine_that_was_fed_changes_answers_like_a_fresh_one(
+    fn incremental_updates_match_a_fresh_engine(
         mut fleet in fleet(), steps in steps(), often in any::<bool>(),
     ) {
         let mut engine = fleet.engine();

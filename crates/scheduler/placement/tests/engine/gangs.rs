@@ -101,7 +101,7 @@ fn the_survivors_of_a_gang_stay_while_the_lost_replicas_wait_together() {
 
 proptest! {
     #[test]
-    fn a_gang_is_placed_if_and_only_if_one_rack_has_room(
+    fn gang_is_placed_if_and_only_if_it_fits_one_rack(
         nodes in prop::collection::vec((0..12_u8, 1..=8_u64), 1..30),
         replicas in 1..12_u32,
         each in 1..=4_u64,

@@ -6,7 +6,7 @@ use icefield_placement::{Assignment, Placement, ReplicaId};
 use icefield_spec::{ReplicaIndex, ServiceName};
 use proptest::prelude::*;
 
-use crate::cases::still_fleet;
+use crate::cases::fleet_without_transients;
 use crate::checker::{demand_of, free_ports, takes};
 use crate::config;
 use crate::fleet::Fleet;
@@ -45,7 +45,7 @@ proptest! {
     #![proptest_config(config())]
 
     #[test]
-    fn all_is_placed_that_first_fit_places(mut fleet in still_fleet()) {
+    fn all_is_placed_that_first_fit_places(mut fleet in fleet_without_transients()) {
         fleet.placement = Placement::default();
         fleet.services.values_mut().flatten().for_each(|demand| demand.priority = 0);
         // Remove the services that first fit cannot place completely, until all the others can be placed.

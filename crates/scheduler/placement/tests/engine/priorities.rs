@@ -3,7 +3,7 @@
 use icefield_spec::ServiceName;
 use proptest::prelude::*;
 
-use crate::cases::{fleet, still_fleet};
+use crate::cases::{fleet, fleet_without_transients};
 use crate::checker::{demand_of, is_preempted, takes};
 use crate::config;
 use crate::fleet::name;
@@ -12,7 +12,7 @@ proptest! {
     #![proptest_config(config())]
 
     #[test]
-    fn only_lower_priorities_give_way_and_to_what_is_there_then(fleet in fleet()) {
+    fn only_lower_priorities_are_preempted_and_the_preemptor_is_placed(fleet in fleet()) {
         let solution = fleet.solve();
         let after = fleet.after(&solution);
         for change in solution.changes.iter().filter(|change| is_preempted(change)) {
@@ -28,7 +28,7 @@ proptest! {
     }
 
     #[test]
-    fn nothing_is_nowhere_for_which_lower_priorities_could_leave_a_node(fleet in still_fleet()) {
+    fn nothing_is_nowhere_for_which_lower_priorities_could_leave_a_node(fleet in fleet_without_transients()) {
         let solution = fleet.solve();
         let after = fleet.after(&solution);
         for unplaced in &solution.unplaced {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use icefield_placement::{Schedulability, Assignment, ChangeKind, ReplicaId, ScorePart};
 use proptest::prelude::*;
 
-use crate::cases::{fleet, other_node, simple_fleet, still_fleet};
+use crate::cases::{fleet, other_node, simple_fleet, fleet_without_transients};
 use crate::checker::{arrivals, demand_of, is_preempted, in_transit, keeps, is_repacked, takes, violations};
 use crate::config;
 use crate::fleet::{Fleet, host};
@@ -25,7 +25,7 @@ fn has_priorities(fleet: &Fleet) -> bool {
 }
 
 /// True if any service has an affinity rule.
-fn follows(fleet: &Fleet) -> bool {
+fn has_affinity(fleet: &Fleet) -> bool {
     fleet.services.values().flatten().any(|demand| !demand.rules.affinity.is_empty())
 }
 
@@ -34,7 +34,7 @@ fn follows(fleet: &Fleet) -> bool {
 fn brings_together(fleet: &Fleet, fix: &str) -> bool {
     let rules = fleet.services.values().flatten().map(|demand| &demand.rules);
     let mut labels = rules.flat_map(|rules| {
-        let affinities = rules.affinity.iter().chain(&rules.anti_affinity).map(|company| &company.label);
+        let affinities = rules.affinity.iter().chain(&rules.anti_affinity).map(|affinity_rule| &affinity_rule.label);
         let spreads = rules.spread.iter().filter(|spread| spread.min_domains.is_some()).map(|spread| &spread.label);
         affinities.chain(spreads)
     });
@@ -54,7 +54,7 @@ proptest! {
         let after = fleet.after(&solution);
         prop_assert_eq!(violations(&after), Vec::<String>::new());
         let mut arrivals = arrivals(&fleet, &after);
-        if has_priorities(&fleet) || follows(&fleet) {
+        if has_priorities(&fleet) || has_affinity(&fleet) {
             // A replica that was placed and then evicted may have left its domain behind others that were not ahead before.
             arrivals.retain(|found| !found.contains("skew"));
         }
@@ -68,7 +68,7 @@ proptest! {
     }
 
     #[test]
-    fn changes_say_what_is_so(fleet in fleet()) {
+    fn reported_changes_are_accurate(fleet in fleet()) {
         for change in fleet.solve().changes {
             let before = fleet.placement.get(&change.replica);
             let ready = |to: &Assignment| fleet.hosts[&to.node].schedulability == Schedulability::Ready;
@@ -84,7 +84,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_settled_stays(fleet in simple_fleet(), extra in any::<bool>()) {
+    fn settled_placement_is_stable(fleet in simple_fleet(), extra in any::<bool>()) {
         let solution = fleet.solve();
         let mut settled = fleet.after(&solution);
         let again = settled.solve();
@@ -109,7 +109,7 @@ proptest! {
     }
 
     #[test]
-    fn what_breaks_no_rule_is_not_moved(fleet in simple_fleet(), revised in any::<bool>()) {
+    fn valid_replicas_are_not_moved(fleet in simple_fleet(), revised in any::<bool>()) {
         let solution = fleet.solve();
         let mut settled = fleet.after(&solution);
         if revised {
@@ -131,11 +131,11 @@ proptest! {
     }
 
     #[test]
-    fn what_stands_is_moved_only_if_it_must(fleet in still_fleet()) {
+    fn running_replicas_move_only_when_necessary(fleet in fleet_without_transients()) {
         // With all other replicas at their final places, a replica that had to leave could not be back on its old node.
         let solution = fleet.solve();
         let after = fleet.after(&solution);
-        if solution.changes.iter().any(|change| is_preempted(change) || is_repacked(change)) || follows(&fleet) {
+        if solution.changes.iter().any(|change| is_preempted(change) || is_repacked(change)) || has_affinity(&fleet) {
             // A replica may have had to leave for another one that then had to leave itself.
             return Ok(());
         }
@@ -158,7 +158,7 @@ proptest! {
     }
 
     #[test]
-    fn what_is_placed_nowhere_fits_nowhere(mut fleet in simple_fleet(), transient in fleet()) {
+    fn unplaced_replicas_fit_nowhere(mut fleet in simple_fleet(), transient in fleet()) {
         fleet.objective.transient = transient.objective.transient;
         let solution = fleet.solve();
         let after = in_transit(&fleet, &solution);
@@ -172,13 +172,13 @@ proptest! {
     }
 
     #[test]
-    fn every_fix_is_true(fleet in still_fleet()) {
+    fn every_fix_is_true(fleet in fleet_without_transients()) {
         let solution = fleet.solve();
         let after = fleet.after(&solution);
         for unplaced in &solution.unplaced {
-            let follows = fleet.services[&unplaced.replica.service].iter().any(|demand| !demand.rules.affinity.is_empty());
+            let has_affinity = fleet.services[&unplaced.replica.service].iter().any(|demand| !demand.rules.affinity.is_empty());
             // The fix may remove a replica that this one must be near.
-            let parts = |fix: &str| follows && (fix.contains("(used by") || fix.contains("take "));
+            let parts = |fix: &str| has_affinity && (fix.contains("(used by") || fix.contains("take "));
             let reasons = unplaced.reasons.iter();
             let reasons = reasons.filter(|reason| !brings_together(&fleet, &reason.fix) && !parts(&reason.fix));
             if after.hosts.is_empty() {
@@ -194,7 +194,7 @@ proptest! {
     }
 
     #[test]
-    fn the_best_node_is_taken(fleet in still_fleet()) {
+    fn the_best_node_is_taken(fleet in fleet_without_transients()) {
         // If all replicas of a single service are new, the last one was placed in the same state that its explanation describes.
         let mut fleet = Fleet { placement: Default::default(), ..fleet };
         while fleet.services.len() > 1 {
@@ -218,7 +218,7 @@ proptest! {
     }
 
     #[test]
-    fn explanations_agree_with_the_solution(fleet in still_fleet()) {
+    fn explanations_agree_with_the_solution(fleet in fleet_without_transients()) {
         let mut engine = fleet.engine();
         let solution = engine.solve();
         let after = fleet.after(&solution);

@@ -87,7 +87,7 @@ fn the_earlier_solver_wins_a_tie() {
 }
 
 #[test]
-fn a_solver_that_lies_or_breaks_a_rule_is_refused() {
+fn invalid_solver_results_are_rejected() {
     let lying = Scripted { discount: 1, ..scripted(|layout, _| layout.copy_within(..2, 2)) };
     let overloading = scripted(|layout, _| layout.fill(Some(0)));
     let dropping = scripted(|layout, _| layout[3] = None);

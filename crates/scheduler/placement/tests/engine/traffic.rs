@@ -8,7 +8,7 @@ use icefield_spec::{Affinity, Bytes};
 use crate::fleet::{Fleet, demand, host, name};
 
 /// Returns six nodes and the services `api` and `web`, with two replicas each, that do not talk yet.
-fn silent() -> Fleet {
+fn without_traffic() -> Fleet {
     let mut fleet = Fleet::default();
     for number in 0..6 {
         fleet.add_host(host(&format!("n{number}"), &[]));
@@ -30,9 +30,9 @@ fn nodes_in_use(fleet: &Fleet) -> usize {
 
 #[test]
 fn services_meet_whichever_declares_the_traffic() {
-    assert_eq!(nodes_in_use(&silent().after(&silent().solve())), 4);
+    assert_eq!(nodes_in_use(&without_traffic().after(&without_traffic().solve())), 4);
     for (caller, callee) in [("web", "api"), ("api", "web")] {
-        let mut fleet = silent();
+        let mut fleet = without_traffic();
         fleet.add_service(caller, [talking_to(callee)]);
         let placed = fleet.after(&fleet.solve());
         assert_eq!(nodes_in_use(&placed), 2);
@@ -47,14 +47,14 @@ fn a_hard_rule_outweighs_any_traffic() {
     let mut web = talking_to("api");
     web.rules.talks_to.insert(name("api"), Bytes::new(1 << 50));
     web.rules.anti_affinity = vec![Affinity { service: name("api"), label: "node".into() }];
-    let mut fleet = silent();
+    let mut fleet = without_traffic();
     fleet.add_service("web", [web]);
     assert_eq!(nodes_in_use(&fleet.after(&fleet.solve())), 4);
 }
 
 #[test]
 fn new_traffic_moves_replicas_only_in_a_search_for_a_better_layout() {
-    let mut fleet = silent().after(&silent().solve());
+    let mut fleet = without_traffic().after(&without_traffic().solve());
     fleet.add_service("web", [talking_to("api")]);
     assert!(fleet.solve().changes.is_empty());
     let effort = Effort { seed: 1, threads: 1, steps: Some(20_000), moves: None, stop: &|| false, spent: None };

@@ -67,9 +67,9 @@ fn spread() -> impl Strategy<Value = Spread> {
 /// Generates rules about other services; mostly none.
 fn affinities() -> impl Strategy<Value = Vec<Affinity>> {
     let label = select(&["node", "zone", "zone", "disk", "gone"][..]);
-    let company = (0..7u8, label)
+    let affinity_rule = (0..7u8, label)
         .prop_map(|(service, label)| Affinity { service: name(&format!("s{service}")), label: label.to_owned() });
-    prop_oneof![6 => Just(vec![]).boxed(), 1 => vec(company, 1..=2).boxed()]
+    prop_oneof![6 => Just(vec![]).boxed(), 1 => vec(affinity_rule, 1..=2).boxed()]
 }
 
 /// Generates traffic with other services, also with the service itself and beyond the bounds; mostly none.

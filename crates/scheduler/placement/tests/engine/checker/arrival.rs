@@ -16,8 +16,8 @@ pub(crate) fn violated_rules(before: &Fleet, after: &Fleet) -> Vec<String> {
             continue;
         }
         found.extend(over_quota(after, &id, demand));
-        found.extend(ahead(after, &id, &at.node));
-        found.extend(astray(after, &id, &at.node));
+        found.extend(skew_violations(after, &id, &at.node));
+        found.extend(self_affinity_violations(after, &id, &at.node));
     }
     found
 }
@@ -50,7 +50,7 @@ fn over_quota(fleet: &Fleet, id: &ReplicaId, demand: &Demand) -> Vec<String> {
 }
 
 /// Returns the labels for which the domain of `node` exceeds the service's `max_skew`.
-fn ahead(fleet: &Fleet, id: &ReplicaId, node: &Name) -> Vec<String> {
+fn skew_violations(fleet: &Fleet, id: &ReplicaId, node: &Name) -> Vec<String> {
     let demands = || fleet.services[&id.service].iter().filter(|demand| !demand.indexes.is_empty());
     let mut found = Vec::new();
     for spread in demands().flat_map(|demand| &demand.rules.spread) {
@@ -71,8 +71,8 @@ fn ahead(fleet: &Fleet, id: &ReplicaId, node: &Name) -> Vec<String> {
         };
         // The limit was checked just before the last replica arrived here, so that one does not count.
         let before = |value: &String| count(value) - usize::from(value == own);
-        let fewest = eligible.filter_map(|host| host.labels.get(label)).map(before).min().unwrap_or(0);
-        if count(own) > fewest + most as usize {
+        let min_count = eligible.filter_map(|host| host.labels.get(label)).map(before).min().unwrap_or(0);
+        if count(own) > min_count + most as usize {
             found.push(format!("{id}: skew over {label}"));
         }
     }
@@ -80,15 +80,15 @@ fn ahead(fleet: &Fleet, id: &ReplicaId, node: &Name) -> Vec<String> {
 }
 
 /// Returns the labels by which `node` is not near the service's other replicas, if the service has self-affinity.
-fn astray(fleet: &Fleet, id: &ReplicaId, node: &Name) -> Vec<String> {
+fn self_affinity_violations(fleet: &Fleet, id: &ReplicaId, node: &Name) -> Vec<String> {
     let demands = fleet.services[&id.service].iter().filter(|demand| !demand.indexes.is_empty());
-    let own = demands.flat_map(|demand| &demand.rules.affinity).filter(|company| company.service == id.service);
+    let own = demands.flat_map(|demand| &demand.rules.affinity).filter(|affinity_rule| affinity_rule.service == id.service);
     let near = |label: &str| {
         let same = |other: &Name| label_of(fleet, other, label) == label_of(fleet, node, label);
         placed(fleet, &id.service).filter(|(_, at)| same(&at.node)).count()
     };
-    let alone = own.filter(|company| placed(fleet, &id.service).count() > 1 && near(&company.label) < 2);
-    alone.map(|company| format!("{id}: it is alone by {}", company.label)).collect()
+    let alone = own.filter(|affinity_rule| placed(fleet, &id.service).count() > 1 && near(&affinity_rule.label) < 2);
+    alone.map(|affinity_rule| format!("{id}: it is alone by {}", affinity_rule.label)).collect()
 }
 
 fn may_hold(rules: &Rules, host: &Host) -> bool {

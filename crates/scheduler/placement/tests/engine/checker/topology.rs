@@ -30,16 +30,16 @@ pub(super) fn violated_rules(fleet: &Fleet, id: &ReplicaId, at: &Assignment) -> 
         if demand.one_per_node && on_node.count() > 1 {
             found.push(format!("{id}: more than one on {}", at.node));
         }
-        for company in &demand.rules.affinity {
-            if near(fleet, &company.service, &at.node, &company.label).is_none_or(|count| count == 0) {
-                found.push(format!("{id}: no {} near by {}", company.service, company.label));
+        for affinity_rule in &demand.rules.affinity {
+            if near(fleet, &affinity_rule.service, &at.node, &affinity_rule.label).is_none_or(|count| count == 0) {
+                found.push(format!("{id}: no {} near by {}", affinity_rule.service, affinity_rule.label));
             }
         }
     }
-    for (other, company) in anti_affinities(fleet, &id.service) {
+    for (other, affinity_rule) in anti_affinities(fleet, &id.service) {
         let own = usize::from(other == id.service);
-        if near(fleet, &other, &at.node, &company.label).is_some_and(|count| count > own) {
-            found.push(format!("{id}: {other} is near by {}", company.label));
+        if near(fleet, &other, &at.node, &affinity_rule.label).is_some_and(|count| count > own) {
+            found.push(format!("{id}: {other} is near by {}", affinity_rule.label));
         }
     }
     found
@@ -63,11 +63,11 @@ fn anti_affinities<'a>(fleet: &'a Fleet, service: &'a ServiceName) -> impl Itera
     let says = |demand: &&Demand| !demand.indexes.is_empty();
     fleet.services.iter().flat_map(move |(name, demands)| {
         let affinities = demands.iter().filter(says).flat_map(|demand| &demand.rules.anti_affinity);
-        affinities.filter_map(move |company| {
+        affinities.filter_map(move |affinity_rule| {
             if name == service {
-                Some((company.service.clone(), company))
+                Some((affinity_rule.service.clone(), affinity_rule))
             } else {
-                (company.service == *service).then(|| (name.clone(), company))
+                (affinity_rule.service == *service).then(|| (name.clone(), affinity_rule))
             }
         })
     })
