@@ -1,7 +1,7 @@
-//! The dashboard: a page without libraries and without a build step, in the directory `page`, which is part of the program.
+//! The web dashboard: a page without libraries or a build step, embedded in the binary from the directory `page`.
 //!
-//! It uses the public API and nothing else. Its files are open to all, and have no data. Their policy for the browser forbids inline
-//! scripts, all ways to turn text into markup, and requests to anywhere else.
+//! It uses only the public API. Its files are served without authentication and contain no data. Their content security policy forbids
+//! inline scripts, turning strings into markup, and cross-origin requests.
 
 mod relay;
 
@@ -42,7 +42,7 @@ pub fn pages() -> Router {
             (CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
             (X_CONTENT_TYPE_OPTIONS, "nosniff"),
             (REFERRER_POLICY, "no-referrer"),
-            // The files of two versions must not meet.
+            // Caching could mix files from two versions.
             (CACHE_CONTROL, "no-store"),
         ];
         router.route(&path, get(async move || (headers, text)))

@@ -1,7 +1,7 @@
-//! The dashboard of a cluster on a person's own machine.
+//! A local proxy that serves a cluster's dashboard on the user's machine.
 //!
-//! No browser trusts a cluster's own CA, and none should. So this serves the page on a loopback port, and passes its requests
-//! on with the person's login. The page gets a token of its own, which ends with the relay.
+//! No browser trusts a cluster's CA, and none should. So this serves the page on a loopback port, and forwards its requests with the user's
+//! credentials. The page gets its own token, valid only while the proxy runs.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Deadlines between two clocks. A message is stamped by the sender's clock and measured by the receiver's, so the measured time
-//! is wrong by up to the errors of both. There are three answers: met, missed, and indeterminate.
+//! Deadlines across two clocks. A message is stamped by the sender's clock and measured by the receiver's, so the latency is uncertain by
+//! the sum of both errors. There are three outcomes: met, missed, and indeterminate.
 
 use icefield_api::{ServiceSample, ServiceStatus, Status};
 use icefield_openmetrics::summary::within;
@@ -10,7 +10,7 @@ pub(crate) fn columns(deadline: Millis) -> [String; 2] {
     ["met", "indeterminate"].map(|response| format!("{response}_{}ms_total", deadline.get()))
 }
 
-/// Returns the seconds by which the clocks of a service's nodes were wrong at most from `since` on; `None` if nothing limits that.
+/// Returns the clock error bound of a service's nodes since `since`, in seconds; `None` if it is unbounded.
 pub(crate) fn clock_error(status: &Status, service: &ServiceStatus, since: Timestamp) -> Option<f64> {
     let errors = service.replicas.iter().filter_map(|replica| replica.node.as_ref()).map(|name| {
         let node = status.nodes.binary_search_by(|node| node.name.cmp(name)).ok()?;
@@ -19,7 +19,7 @@ pub(crate) fn clock_error(status: &Status, service: &ServiceStatus, since: Times
     Some(errors.collect::<Option<Vec<_>>>()?.into_iter().max()?.duration().as_secs_f64())
 }
 
-/// Returns the values of the two [`columns`]. `error` is the most by which the measured seconds are wrong.
+/// Returns the values of the two [`columns`]. `error` is the measurement's error bound, in seconds.
 pub(crate) fn evaluate(sample: &ServiceSample, deadline: Millis, error: Option<f64>) -> [f64; 2] {
     /// Keeps a bucket at exactly the limit on the right side of it, despite the rounding of floating-point numbers.
     const EXACT: f64 = 1e-12;

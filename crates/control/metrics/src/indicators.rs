@@ -1,7 +1,7 @@
-//! Key performance indicators and error budgets, computed from a service's history.
+//! SLIs and error budgets, computed from a service's history.
 //!
-//! The alerts are those of "Alerting on SLOs" in Google's Site Reliability Workbook: an alert is raised while the budget burns too
-//! fast both in a long window and in a short one, which ends the alert soon after its cause.
+//! The alerts are the multiwindow, multi-burn-rate alerts from "Alerting on SLOs" in Google's Site Reliability Workbook. An alert fires
+//! while the burn rate is too high in both a long and a short window; the short one resolves it soon after its cause is gone.
 
 use icefield_api::{ObjectiveStatus, ServiceSlos, Severity};
 use icefield_spec::{Millis, Name, Objective, Service, ServiceName};
@@ -78,8 +78,8 @@ impl ServiceHistory {
         Some((self.over(ROUTED_ERRORS, seconds).unwrap_or(0.0) / requests).min(1.0))
     }
 
-    /// Returns the bad share of a window: by the service's own account or by the gateways', whichever is worse. A service that is
-    /// down counts no requests, so its outages are added by their time.
+    /// Returns the error ratio of a window: the worse of the service's own and the gateways'. A service that is down counts no requests, so
+    /// its downtime is added by duration.
     fn error_ratio(&self, objective: &Objective, seconds: u32) -> Option<f64> {
         let down = self.over("down_total", seconds).map(|down| (down / f64::from(seconds)).min(1.0));
         let requests = self.bad_requests(objective.latency, seconds);
@@ -118,7 +118,7 @@ impl ServiceHistory {
             .find(|severity| alert_column(objective, Some(*severity)).1 == *stored)
     }
 
-    /// Returns the indicators of the last `seconds`.
+    /// Returns the SLIs over the last `seconds`, and the state of each SLO.
     pub fn slos(&self, (name, service): (&ServiceName, &Service), seconds: u32) -> ServiceSlos {
         let points = self.points(seconds);
         let from = points.times.last().map_or(0, |(time, covered)| (time + covered).saturating_sub(seconds));
@@ -127,7 +127,7 @@ impl ServiceHistory {
         let observed: f64 = rows.map(|((_, covered), _)| f64::from(*covered)).sum();
         let starts = self.over("starts_total", seconds);
         let requests = self.over("requests_total", seconds);
-        // Otherwise a misspelt histogram would look like a service without a fault.
+        // Otherwise a misspelt histogram would look like an error-free service.
         let is_blind =
             requests.is_none() && observed > 0.0 && (service.deadline.is_some() || !service.objectives.is_empty());
         let problem = if is_blind {

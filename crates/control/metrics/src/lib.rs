@@ -1,4 +1,4 @@
-//! Metrics, their history, and what is computed from it. This crate talks to nobody: agents and servers bring the data.
+//! Metrics, their history, and the SLIs computed from it. This crate does no networking: agents and servers supply the data.
 //!
 //! ```text
 //!  status, counters ──exposition──▶ OpenMetrics ──▶ Prometheus

@@ -1,4 +1,4 @@
-//! Collects the samples of nodes, and makes the rows of the history of them.
+//! Aggregates node samples into rows of the history.
 
 use std::collections::BTreeMap;
 
@@ -59,7 +59,7 @@ pub fn step_seconds(every: Millis, values: usize) -> u32 {
     [1, 2, 5, 10, 15, 20, 30, 60, 120].into_iter().find(|step| *step as usize >= needed).unwrap_or(300)
 }
 
-/// The use of a node by its replicas.
+/// The resource usage of a node's replicas.
 #[derive(Debug, Clone, Copy, Default, PartialEq)]
 pub struct NodeLoad {
     /// The cores.
@@ -124,7 +124,7 @@ fn sum(values: impl Iterator<Item = f32>) -> Option<f32> {
 }
 
 impl Recorder {
-    /// Adds a node's sample. It counts only for the replicas in `placed`, which is sorted, because a node may lie.
+    /// Adds a node's sample. A node may be compromised, so only the replicas in `placed` (sorted) are accepted.
     pub fn add(&mut self, node: &Name, placed: &[&ReplicaId], sample: NodeSample) {
         let NodeSample { replicas, services, starts, disk, path, mut traffic, .. } = sample;
         traffic.retain(|flow| placed.binary_search_by(|replica| replica.service.cmp(&flow.caller)).is_ok());

@@ -19,7 +19,7 @@ impl ClusterKey {
         Ok(CaRecord { certificate: authority.certificate().clone(), key: sealed })
     }
 
-    /// Opens a CA's private key.
+    /// Decrypts a CA's private key.
     ///
     /// # Errors
     /// The key was sealed with another cluster key, or is damaged.

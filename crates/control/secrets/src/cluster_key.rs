@@ -12,7 +12,7 @@ use super::{PublicKey, SealedClusterKey, ServerKey, VaultError, decode, encode, 
 #[serde(transparent)]
 pub struct KeyId(pub String);
 
-/// The key that wraps the data keys of all secrets.
+/// The key encryption key (KEK), which wraps the data keys of all secrets.
 #[derive(Clone)]
 pub struct ClusterKey {
     id: KeyId,
@@ -80,7 +80,7 @@ impl ClusterKey {
         public.seal(self.to_text().as_bytes())
     }
 
-    /// Opens the cluster key that was granted to `server`.
+    /// Decrypts the cluster key that was granted to `server`.
     ///
     /// # Errors
     /// It was granted to another server, or is damaged.
@@ -89,7 +89,7 @@ impl ClusterKey {
         Self::from_text(std::str::from_utf8(&text).map_err(|_| VaultError::Damaged)?)
     }
 
-    /// Seals a value. `of` is the name of what the value belongs to; it can be opened only under the same name.
+    /// Encrypts a value. `of` names its owner and is bound as associated data, so decryption needs the same name.
     ///
     /// # Errors
     /// The system gives no random numbers.
@@ -100,7 +100,7 @@ impl ClusterKey {
         Ok(Sealed { key: self.id.clone(), data_key: self.wrap(of, &*data_key)?, value: encode(&sealed) })
     }
 
-    /// Opens a value that was sealed under the name `of`.
+    /// Decrypts a value that was sealed under the name `of`.
     ///
     /// # Errors
     /// It was sealed with another key or under another name, or is damaged.

@@ -1,4 +1,4 @@
-//! Sealing of secrets. The servers write only sealed values to their logs and snapshots, which cannot be opened from those alone.
+//! Envelope encryption ("sealing") of secrets. Raft logs and snapshots contain only ciphertext, which cannot be decrypted from them alone.
 //!
 //! ```text
 //! value ──data key──▶ sealed value      a key of its own for each version
@@ -11,8 +11,8 @@
 //! Everything on the right side is in the replicated state. A server's private key is in a file of its own in the
 //! server's directory, and never in the log, a snapshot or a backup.
 //!
-//! This crate knows no file, no network and no state of a cluster. Sealing draws random numbers, so no command may seal
-//! anything while it is applied: that must give the same result on every server.
+//! This crate has no file, network or cluster state access. Sealing uses randomness, so it must never happen while a command is applied,
+//! which has to be deterministic.
 //!
 //! - `cluster_key` seals and opens values, and `authority` the private keys of CAs.
 //! - `server_key` seals the cluster key for one server.
@@ -33,16 +33,16 @@ pub use server_key::{PublicKey, SealedClusterKey, ServerKey};
 
 use zeroize::Zeroizing;
 
-/// The reason why something cannot be sealed or opened. It reveals nothing of the content.
+/// An encryption or decryption error. It reveals nothing about the plaintext.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum VaultError {
-    /// The key does not fit, or the sealed text was changed.
+    /// The key is wrong, or the ciphertext was modified.
     #[error("decryption failed: wrong key or modified ciphertext")]
     Closed,
     /// No server has the key any more that it was sealed with.
     #[error("no server has the encryption key any more")]
     Lost,
-    /// A key or a sealed text is not in the expected form.
+    /// A key or a ciphertext is malformed.
     #[error("the data is corrupt")]
     Damaged,
     /// The system gives no random numbers.

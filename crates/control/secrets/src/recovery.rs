@@ -7,10 +7,10 @@ use super::{ClusterKey, SealedClusterKey, ServerKey, VaultError};
 #[derive(Debug, Clone)]
 pub struct RecoveryKey(ClusterKey);
 
-/// The reason why a new server cannot take over the secrets of a backup.
+/// An error from restoring the secrets of a backup.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RecoveryError {
-    /// Something is sealed, and no key was given.
+    /// The backup has encrypted data, and no key was given.
     #[error(
         "the CA private key and the secrets ({0}) in the backup are encrypted; pass the file from `icefield cluster backup \
          --key-out` with --key, or discard them with --without-secrets, which creates a new CA: every machine must then rejoin, and \

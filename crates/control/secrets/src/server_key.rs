@@ -69,7 +69,7 @@ impl SealedClusterKey {
         &self.0
     }
 
-    /// Takes over a received text. It is not checked until it is opened.
+    /// Wraps a received ciphertext. It is not validated until it is decrypted.
     pub fn from_text(text: &str) -> Self {
         Self(text.to_owned())
     }

@@ -25,7 +25,7 @@ pub(crate) struct CatalogUpdater {
 impl CatalogUpdater {
     /// The shortest time between two updates. Changes within it are sent together.
     const MIN_INTERVAL: Duration = Duration::from_millis(10);
-    /// The share of the time that updates may take, as a divisor.
+    /// Limits updates to this fraction (1/N) of the time.
     const DUTY_CYCLE_DIVISOR: u32 = 4;
     /// The most answers a second that changes of endpoints may cause. The more clients watch, the less often changes are sent.
     const MAX_RESPONSES_PER_SECOND: u32 = 20_000;
@@ -44,7 +44,7 @@ impl CatalogUpdater {
         self.catalog.subscribe()
     }
 
-    /// Keeps the catalog whenever this server leads. Returns only when the group has ended.
+    /// Maintains the catalog whenever this server is the leader. Returns only when Raft shuts down.
     #[tracing::instrument(name = "endpoint_catalog", skip_all)]
     pub(crate) async fn run(&self) {
         let mut leader = self.group.leader();
@@ -96,8 +96,8 @@ impl CatalogUpdater {
         }
     }
 
-    /// Waits until this server has heard of every node with replicas, or each has had time to send a heartbeat. A new
-    /// leader assumes that replicas of nodes that it has not heard of serve, and clients would be sent that at once.
+    /// Waits until every node with replicas has reported, or has had time to. A new leader assumes that the replicas of unreported nodes
+    /// are serving, and would otherwise publish that assumption.
     pub(crate) async fn hear(&self) {
         let until = Instant::now() + self.config.heartbeat.duration() * 2;
         let mut observation_changes = self.leader_state.observation_changes();

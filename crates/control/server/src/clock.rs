@@ -8,7 +8,7 @@ use icefield_raft::Group;
 use icefield_spec::{Timestamp, clock_grade};
 use tokio::time::Instant;
 
-/// A clock that never goes back: the wall clock as of its start, and a monotonic clock from then on.
+/// A monotonic clock, anchored to the wall clock at startup.
 #[derive(Debug, Clone, Copy)]
 pub struct Clock {
     wall: Timestamp,
@@ -34,7 +34,7 @@ impl Clock {
         self.wall + self.start.elapsed().into()
     }
 
-    /// Waits until the machine's clock has been set by more than a minute since the start, which this one cannot follow.
+    /// Waits until the system clock has been stepped by more than a minute since startup, which this clock cannot follow.
     pub async fn wait_for_step(self) {
         const MAX_OFFSET: Duration = Duration::from_secs(60);
         while self.offset() <= MAX_OFFSET {

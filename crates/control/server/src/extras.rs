@@ -7,7 +7,7 @@ use icefield_spec::Spec;
 /// Evaluates Starlark files, given the applied spec. It may block, and must be safe with any files.
 pub type Evaluator = fn(EvaluateRequest, Option<Spec>) -> EvaluateResponse;
 
-/// The parts of a server that its program provides. A server works without any of them.
+/// Optional server components that the binary supplies.
 #[derive(Debug, Clone, Default)]
 pub struct Extras {
     /// Pages that anybody may get, at `/` and below `/dashboard/`.
@@ -16,9 +16,9 @@ pub struct Extras {
     pub evaluator: Option<Evaluator>,
     /// A PEM file with the CAs that are trusted for servers outside the cluster.
     pub authorities: PathBuf,
-    /// The directories with the programs that may get alerts.
+    /// The directories with the executables that are allowed as alert receivers.
     pub alert_programs: Vec<PathBuf>,
-    /// The directories with the programs that may set DNS records for certificates.
+    /// The directories with the executables that are allowed as ACME DNS hooks.
     pub dns_programs: Vec<PathBuf>,
     /// The address of the chrony that knows the error of this machine's clock.
     pub chrony: Option<std::net::SocketAddr>,

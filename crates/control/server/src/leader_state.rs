@@ -14,7 +14,7 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use crate::clock::Clock;
 
-/// The leader's part of a server: its observations of the nodes, and the loop that decides from them.
+/// The leader-only state of a server: its observations of the nodes, and the reconcile loop.
 pub struct LeaderState {
     group: Arc<Group>,
     config: Config,
@@ -23,27 +23,27 @@ pub struct LeaderState {
     seen: Arc<Mutex<Option<Observations>>>,
     /// The index of the observations, which rises with each change of them.
     observation_changes: watch::Sender<u64>,
-    /// The seconds that deciding has taken.
+    /// The durations of reconcile passes, in seconds.
     decision_times: Histogram,
 }
 
-/// The times that a leader grants to a node with each heartbeat.
+/// The lease that the leader grants to a node with each heartbeat.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseTerms {
     /// The time until its next heartbeat.
     pub every: Millis,
-    /// The silence after which it may be declared lost.
+    /// The time without a heartbeat after which it may be declared lost.
     pub lease: Millis,
-    /// The time for which it may run its singletons; `None` if that cannot be promised.
+    /// The fencing lease: the time for which it may run its singletons; `None` if that cannot be granted.
     pub fence: Option<Millis>,
 }
 
 impl LeaderState {
-    /// The interval at which the leader checks if anything has become due by time alone.
+    /// The interval for checking time-based deadlines.
     const TICK: Duration = Duration::from_millis(100);
-    /// The longest pause between two decisions.
+    /// The maximum time between reconcile passes.
     const MAX_INTERVAL: Duration = Duration::from_secs(3);
-    /// The interval at which the leader asks all servers for their condition.
+    /// The interval at which the leader polls the health of all servers.
     const SERVER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
     /// Creates the leader's part of a server of `group`. It is idle until [`Self::run`] is awaited.
@@ -52,7 +52,7 @@ impl LeaderState {
         Self { group, config, clock, seen: Arc::default(), observation_changes: watch::Sender::new(0), decision_times }
     }
 
-    /// Returns the seconds that deciding has taken.
+    /// Returns the histogram of reconcile durations, in seconds.
     pub(crate) fn decision_times(&self) -> Histogram {
         self.decision_times.clone()
     }
@@ -82,9 +82,9 @@ impl LeaderState {
         Ok(result)
     }
 
-    /// Returns what a node may rely on that has just sent a heartbeat.
+    /// Grants the lease for a node that has just sent a heartbeat.
     pub async fn promise(&self, node: &Name) -> Result<LeaseTerms, ProposeError> {
-        // Only a promise about singletons needs the other servers' confirmation, and most nodes have none.
+        // Only a fencing lease needs a quorum to confirm leadership, and most nodes run no singletons.
         let state = self.group.state().await;
         let has_singletons = state.has_singletons(node.as_str());
         let confirmed = if has_singletons { self.group.current_state().await.ok() } else { None };
@@ -126,7 +126,7 @@ impl LeaderState {
         self.observation_changes.send_if_modified(|before| std::mem::replace(before, index) != index);
     }
 
-    /// Does the leader's work whenever this server leads. Returns only when the group has ended.
+    /// Runs the reconcile loop whenever this server is the leader. Returns only when Raft shuts down.
     pub async fn run(&self) {
         let mut leader = self.group.leader();
         loop {
@@ -146,10 +146,10 @@ impl LeaderState {
         }
     }
 
-    /// Decides and proposes during one term. It does not return: the caller drops it when the term ends.
+    /// Reconciles and proposes commands during one term. It never returns: the caller drops it when the term ends.
     #[tracing::instrument(name = "leader", skip_all)]
     async fn reconcile_loop(&self) {
-        // The leader must know everything that was agreed on under earlier leaders before it decides anything.
+        // The leader must apply everything committed in earlier terms before it reconciles.
         while let Err(error) = self.group.current_state().await {
             tracing::debug!(%error, "leadership not confirmed yet");
             tokio::time::sleep(Self::TICK).await;
@@ -185,7 +185,7 @@ impl LeaderState {
         }
     }
 
-    /// Waits for `time`, at most [`Self::MAX_INTERVAL`]. Heartbeats are taken meanwhile, so the time counts for the nodes' silence.
+    /// Waits for `time`, at most [`Self::MAX_INTERVAL`]. Heartbeats are accepted meanwhile, so the time counts against node leases.
     async fn throttle(&self, time: Duration) {
         let until = Instant::now() + time.min(Self::MAX_INTERVAL);
         while until > Instant::now() + Duration::from_millis(2) {
@@ -195,7 +195,7 @@ impl LeaderState {
         }
     }
 
-    /// Asks all servers for their condition at intervals; never returns.
+    /// Periodically polls the health of all servers; never returns.
     #[tracing::instrument(name = "server_polling", skip_all)]
     async fn survey(&self) {
         loop {

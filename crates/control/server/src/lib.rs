@@ -1,7 +1,7 @@
-//! The servers: they agree on the state of the cluster, carry out the leader's decisions, and answer the API.
+//! The control plane server: it replicates the cluster state, runs the leader's reconcile loop, and serves the API.
 //!
-//! The state and the decisions are in `icefield-cluster`, the agreement in `icefield-raft`. This crate connects them
-//! with clients, agents and files. It knows no type of the Raft library, and decides nothing about replicas itself.
+//! The state machine and the reconciler are in `icefield-cluster`, consensus in `icefield-raft`. This crate connects them to clients,
+//! agents and files. It uses no type of the Raft library, and makes no decisions about replicas itself.
 //!
 //! - [`LeaderState`] does the leader's work: it receives heartbeats, and proposes what must happen next.
 //! - `catalog_updater` keeps the list of all endpoints up to date on the leader, for clients that watch them.
@@ -18,7 +18,7 @@
 //!
 //! # Words
 //!
-//! - **vouching**: a server's statement to the leader that the nodes whose heartbeats it answers itself are alive.
+//! - **delegated node**: a node whose keepalives a server handles itself, reporting its liveness to the leader in bulk.
 
 mod acme;
 mod start_mode;

@@ -8,7 +8,7 @@ use icefield_secrets::{ClusterKey, RecoveryError, RecoveryKey, ServerKey};
 use crate::clock::Clock;
 use crate::secrets::KeyFile;
 
-/// The treatment of everything that is sealed in a backup: the secrets, and the private key of the certificate authority.
+/// The handling of a backup's encrypted data: the secrets, and the CA private key.
 #[derive(Debug, Clone, Copy)]
 pub enum RestoreSecrets<'a> {
     /// Open it with the `secrets.key` in the new server's directory, if that belongs to a server of the backed-up cluster.

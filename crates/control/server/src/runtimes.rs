@@ -1,4 +1,4 @@
-//! The threads of a server, divided by the importance of their work, so that no kind of work queues behind a less important one.
+//! A server's Tokio runtimes, separated by priority, so that no work queues behind less important work.
 
 use std::io;
 
@@ -35,7 +35,7 @@ impl Runtimes {
         Self { control: Handle::current(), bulk: Handle::current(), owned: Vec::new() }
     }
 
-    /// Returns the runtimes for control and for the crowd, unless they are the present one.
+    /// Returns the control and bulk runtimes, unless they are the current one.
     pub(crate) fn separate(&self) -> Option<[Handle; 2]> {
         (!self.owned.is_empty()).then(|| [self.control.clone(), self.bulk.clone()])
     }

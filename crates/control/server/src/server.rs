@@ -46,7 +46,7 @@ pub struct ServerConfig {
     pub listen: SocketAddr,
     /// The server's transport security.
     pub security: Security,
-    /// The way in which it gets into a group if its directory is empty.
+    /// The way to form or join a cluster if the data directory is empty.
     pub start_mode: StartMode,
     /// The server's directory. No other server may use it.
     pub data: PathBuf,
@@ -54,11 +54,11 @@ pub struct ServerConfig {
     pub audit_to: Vec<AuditSink>,
     /// The group's timeouts and intervals.
     pub timings: Timings,
-    /// The settings by which the leader decides.
+    /// The reconciler's settings.
     pub cluster: Config,
     /// The worker that renders the templates of submitted specs, to check them.
     pub templates: TemplateWorker,
-    /// The parts that the program provides.
+    /// Optional components that the binary supplies.
     pub extras: Extras,
 }
 
@@ -91,7 +91,7 @@ pub enum StartError {
         "server {0} was removed from the cluster; to join again, it needs an empty data directory and a new token (`icefield install --as-server --rejoin`)"
     )]
     Removed(String),
-    /// The server cannot store the packages of programs.
+    /// The package store cannot be opened.
     #[error("cannot open the package store: {0}")]
     Packages(#[source] icefield_cache::DirectoryError),
     /// The server cannot take part in the group.
@@ -108,10 +108,10 @@ pub enum StartError {
     },
 }
 
-/// The reason why a server ended by itself.
+/// The reason why a running server exited.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
-    /// The server's part of the group has failed, most often because of its disk.
+    /// Raft failed on this server, most often because of its disk.
     #[error("server {name} failed: {reason}; fix the cause and restart it")]
     Failed {
         /// The server's name.
@@ -124,7 +124,7 @@ pub enum ServerError {
     Removed(String),
 }
 
-/// A running server. It holds a copy of the replicated state, serves the API, and decides while it leads.
+/// A running server. It holds a copy of the replicated state, serves the API, and reconciles while it is the leader.
 pub struct Server {
     address: SocketAddr,
     group: Arc<Group>,
@@ -136,7 +136,7 @@ pub struct Server {
 }
 
 impl Server {
-    /// The time that open requests have to finish when the server ends.
+    /// The grace period for in-flight requests at shutdown.
     const SHUTDOWN_GRACE: Duration = Duration::from_millis(500);
 
     /// Starts a server.
@@ -352,7 +352,7 @@ fn check(security: &Security, address: SocketAddr) -> Result<(), StartError> {
     }
 }
 
-/// Returns the URL at which this server is reached: the one that it or the founders were given, or else its listening address.
+/// Returns this server's advertised URL: from its own or the initial members' configuration, or else its listening address.
 fn own_url(config: &ServerConfig, address: SocketAddr) -> Result<String, StartError> {
     let named = match &config.start_mode {
         StartMode::Form(peers) => peers.iter().find(|(name, _)| *name == config.name),
@@ -386,8 +386,7 @@ async fn start(start_mode: StartMode, name: &str, api: &str, disk: &dyn Disk, ht
     }
 }
 
-/// Asks the group to accept this server. It repeats this while the group cannot decide, because it is electing a leader
-/// or adding another server.
+/// Requests to join the group. Retries while the group is electing a leader or adding another server.
 async fn join(http: &Http, servers: Vec<String>, request: &JoinRequest) -> Result<JoinResponse, StartError> {
     const RETRY_DELAY: Duration = Duration::from_millis(200);
     const WAIT_TIMEOUT: Duration = Duration::from_secs(30);

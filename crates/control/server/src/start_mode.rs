@@ -1,4 +1,4 @@
-/// The way in which a new server gets into a group. A server whose directory has data is in a group already and continues there.
+/// The way a new server forms or joins a Raft group. A server with existing data always resumes its group.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StartMode {
     /// The server forms a new group with these servers, itself included: the name and the URL of each. If the list is

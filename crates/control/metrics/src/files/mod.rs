@@ -1,4 +1,4 @@
-//! Files for other programs. Equal specs give equal files.
+//! Deterministically generated configuration for Prometheus, Grafana and OpenSLO.
 
 mod grafana;
 mod prometheus;
@@ -11,7 +11,7 @@ pub use self::rules::{openslo, prometheus_rules};
 /// A file's path and its text.
 pub type NamedText = (String, String);
 
-/// Returns a text as a scalar of YAML.
+/// Quotes a string as a YAML scalar.
 fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }

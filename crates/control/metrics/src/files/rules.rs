@@ -1,4 +1,4 @@
-//! Objectives as rules for Prometheus and as OpenSLO. Both say the same as `indicators`.
+//! SLOs as Prometheus rules and as OpenSLO. Both match the computation in `indicators`.
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
@@ -11,7 +11,7 @@ use super::{NamedText, quoted};
 use crate::indicators::burn_rules;
 use crate::queries::{Requests, of_service};
 
-/// An objective with what it belongs to.
+/// An SLO with its cluster and service.
 struct DeclaredSlo<'a> {
     cluster: &'a Name,
     service: (&'a ServiceName, &'a Service),
@@ -57,7 +57,7 @@ impl DeclaredSlo<'_> {
         format!("max(icefield_service_down{{{}}})", of_service(self.cluster, self.service.0))
     }
 
-    /// Returns the query for the bad share of a window. `down` is that for the share of its time without a healthy replica.
+    /// Returns the query for the error ratio of a window. `down` is the query for the fraction of time without a healthy replica.
     fn error_ratio(&self, down: &str, window: &str) -> String {
         match self.requests() {
             None => down.to_owned(),

@@ -1,4 +1,4 @@
-//! The recent history of measurements, in a `redb` database on each server.
+//! The metrics history: a small time series store in a `redb` database on each server.
 //!
 //! It consists of blocks, each with a chunk of [`Points`] for each subject:
 //!
@@ -8,11 +8,10 @@
 //! | fine | the measurements of half an hour | the newest 49 |
 //! | coarse | a point for each half hour of a day | the newest 31 |
 //!
-//! Blocks are counted and not dated, so a wrong clock cannot empty the history.
+//! Retention counts blocks instead of checking their age, so a wrong clock cannot empty the history.
 //!
-//! Only the leader measures. Each server copies from the others what it lacks ([`History::lacks`]), and joins it with what it has.
-//! That is a union of sets of points, so the order does not matter, and neither does a repetition: servers that can talk to each
-//! other end up with the same. Nothing of it goes through Raft.
+//! Only the leader records. Each server fetches what it lacks from the others ([`History::lacks`]) and merges it. A merge is a set union,
+//! so it is commutative and idempotent, and connected servers converge. None of this goes through Raft.
 
 mod points;
 #[cfg(test)]
@@ -86,7 +85,7 @@ impl<E: Into<redb::Error>> From<E> for HistoryError {
 }
 
 impl HistoryError {
-    /// Returns true if the file is damaged, and not only out of reach for now.
+    /// Returns true if the file is corrupt, as opposed to temporarily inaccessible.
     pub fn is_corruption(&self) -> bool {
         match &self.0 {
             redb::Error::Io(error) => matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof),
@@ -140,7 +139,7 @@ impl History {
         self.add(Tier::Coarse.key(start), subjects, times)
     }
 
-    /// Joins chunks with those of the block `key`. `times` are the points that the block has for all subjects after that.
+    /// Merges chunks into the block `key`. `times` are the points that the block then has for all subjects.
     pub fn add(
         &self,
         key: u64,
@@ -153,7 +152,7 @@ impl History {
         })
     }
 
-    /// Makes fine and coarse points of all steps outside of the half hour of `now`, and removes the oldest blocks.
+    /// Compacts all steps outside the half hour of `now` into fine and coarse points, and removes the oldest blocks.
     pub fn compact(&self, now: u32) -> Result<()> {
         let steps =
             self.blocks(true)?.into_iter().filter(|(key, _)| Tier::Fine.key(*key as u32) != Tier::Fine.key(now));
@@ -242,7 +241,7 @@ struct Tables<'a> {
 }
 
 impl Tables<'_> {
-    /// Joins points with a chunk. A fine chunk also gives its coarse point.
+    /// Merges points into a chunk. A fine chunk also updates its coarse point.
     fn join(&mut self, key: u64, subject: &str, mut parts: Vec<Points>) -> Result<()> {
         parts.splice(..0, chunk(&self.chunks, key, subject)?);
         let mut points = if parts.len() == 1 { parts.remove(0) } else { Points::union(&parts) };

@@ -6,8 +6,8 @@ pub type Interval = (u32, u32);
 
 /// The measurements of one subject, as a table.
 ///
-/// The name of a column says how several points become one: those that end in `_total` are counts and add up, those that end in
-/// `_max` keep their largest value, and all others their mean over time. Names with a dot always have a mean.
+/// A column's name determines its aggregation: `_total` is summed, `_max` takes the maximum, and all others take the time-weighted mean.
+/// Names with a dot always take the mean.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Points {
     /// The rows, by rising time.
@@ -57,7 +57,7 @@ impl Points {
         Self { times, columns: columns.into_iter().map(|(name, values)| (name.clone(), values)).collect() }
     }
 
-    /// Makes one row of all rows within each multiple of `width` seconds.
+    /// Downsamples to one row per `width` seconds.
     pub fn coarser(&self, width: u32) -> Self {
         let groups: Vec<&[Interval]> = self.times.chunk_by(|one, other| one.0 / width == other.0 / width).collect();
         let covered = |group: &[Interval]| group.iter().fold(0_u32, |sum, (_, seconds)| sum.saturating_add(*seconds));

@@ -1,4 +1,4 @@
-//! The cluster's accounts at CAs.
+//! The cluster's ACME accounts.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -19,7 +19,7 @@ use crate::monitoring::ExternalError;
 /// The largest answer of a CA, in bytes. A chain of certificates has about 4 KiB.
 const MAX_RESPONSE_BYTES: usize = 16 << 10;
 
-/// Returns the account for a CA and an address, and opens it if there is none.
+/// Returns the account for a CA and a contact address, and registers one if there is none.
 pub(super) async fn of(app: &Arc<App>, acme: &Acme) -> Result<Account, AcmeError> {
     let name = Name::new(Acme::SECRET).map_err(|_| AcmeError::Cluster)?;
     let mut accounts: BTreeMap<String, serde_json::Value> = load(app, &name).await?;
@@ -36,7 +36,7 @@ pub(super) async fn of(app: &Arc<App>, acme: &Acme) -> Result<Account, AcmeError
     Ok(account)
 }
 
-/// The server's client for the outside, with its limits of time and size, in the form that the library wants.
+/// Adapts the server's external HTTP client, with its timeouts and size limits, to the ACME library.
 struct Transport(Arc<App>);
 
 impl HttpClient for Transport {

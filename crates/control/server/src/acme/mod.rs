@@ -1,4 +1,4 @@
-//! The leader's orders and renewals of the certificates of gateways (RFC 8555).
+//! Issuance and renewal of gateway certificates through ACME (RFC 8555), run by the leader.
 //!
 //! Everything that must outlive a leader is a secret: the accounts, and for each gateway its certificates with the open challenges. So
 //! they are sealed, are in backups, and reach the gateway's nodes like any secret. An order that an election interrupts is made again.
@@ -23,8 +23,7 @@ use self::order::HostOrder;
 use crate::http::{ApiError, App, set_own_secret};
 use crate::monitoring::{ExternalError, add_event, secret, set_findings};
 
-/// The pause after the first failure for a host name. Each further one is four times as long, which stays within the five failures an
-/// hour that Let's Encrypt allows.
+/// The initial backoff for a host name. It quadruples with each failure, which stays within Let's Encrypt's limit of five failures an hour.
 const MIN_BACKOFF: Duration = Duration::from_secs(60);
 const MAX_BACKOFF: Duration = Duration::from_secs(4 * 3_600);
 /// The most host names that are ordered together.
@@ -69,7 +68,7 @@ struct Round<'a> {
     failures: &'a mut BTreeMap<String, Backoff>,
 }
 
-/// Does the work whenever this server leads, for as long as the future is awaited.
+/// Manages certificates whenever this server is the leader, until cancelled.
 #[tracing::instrument(name = "acme", skip_all)]
 pub(crate) async fn run(app: Arc<App>) {
     let mut leader = app.group.leader();
@@ -79,7 +78,7 @@ pub(crate) async fn run(app: Arc<App>) {
             () = run_as_leader(&app) => {}
         }
     }
-    // The server takes the first task that ends for the one that serves requests.
+    // Never return: at shutdown, the server assumes that the first task to finish is the HTTP listener.
     std::future::pending::<()>().await;
 }
 
@@ -170,7 +169,7 @@ impl Round<'_> {
         Ok(())
     }
 
-    /// True if a replica can answer challenges, and all that run have their node's newest plan. CAs limit failed attempts.
+    /// True if a replica can serve challenges, and all running ones have their node's latest config. CAs rate-limit failed validations.
     async fn is_ready(&self) -> bool {
         if matches!(self.acme.challenge, AcmeChallenge::Dns(_)) {
             return true;
@@ -192,7 +191,7 @@ impl Round<'_> {
             }
             sleep(Duration::from_secs(1)).await;
         }
-        // An agent fetches the secret after the plan, and collects changes for a moment before it writes them.
+        // An agent fetches the secret after the node config, and debounces changes before it writes them.
         sleep(Duration::from_secs(3)).await;
     }
 

@@ -11,12 +11,12 @@ use super::AcmeError;
 use crate::http::App;
 use crate::monitoring::{ExternalError, run_program};
 
-/// The longest time for the program that sets a DNS record. It waits until the record can be seen.
+/// The timeout for the DNS hook, which waits for the record to propagate.
 const DNS_HOOK_TIMEOUT: Duration = Duration::from_secs(300);
 /// The longest wait for each of a CA's decisions.
 const POLLING: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(90));
 
-/// An order for one host name. Each has its own, so that a name that cannot be proved keeps no other from its certificate.
+/// An ACME order for one host name. Each has its own, so that a name that fails validation does not block the others.
 pub(super) struct HostOrder {
     order: Order,
     /// The name and the value of the TXT record that DNS-01 needs.
@@ -34,7 +34,7 @@ impl HostOrder {
         let mut order = account.new_order(&NewOrder::new(&[Identifier::Dns(host.into())])).await?;
         let mut authorizations = order.authorizations();
         let mut authorization = authorizations.next().await.ok_or(AcmeError::Unexpected("returned no authorization"))??;
-        // A CA remembers a recent proof.
+        // A CA reuses a recent authorization.
         if authorization.status == AuthorizationStatus::Valid {
             return Ok(Self { order, record: None });
         }
@@ -67,7 +67,7 @@ impl HostOrder {
         let key = self.order.finalize().await?;
         let chain = self.order.poll_certificate(&POLLING).await?;
         let renew = renewal_time(&chain).ok_or(AcmeError::Unexpected("returned no certificate"))?;
-        // Otherwise a wrong clock would make the leader order certificates without a pause.
+        // Otherwise a wrong clock would make the leader order certificates in a tight loop.
         if renew <= app.clock.now() {
             return Err(AcmeError::Unexpected(
                 "returned a certificate that is about to expire; check the servers' clocks",

@@ -18,7 +18,7 @@ use super::body;
 use super::error::ApiError;
 use super::response::Streaming;
 
-/// The client for a node's agent, which is asked on behalf of people.
+/// A client that calls a node's agent on behalf of users.
 ///
 /// A node may be compromised. So only the requested content of its responses is passed on: a log as plain text, or a
 /// value of the expected type. The status, the headers and the redirects of its responses are not.
@@ -30,7 +30,7 @@ pub(crate) struct AgentClient {
 
 /// The maximum size of an error response, in bytes.
 const MAX_ERROR: usize = 16 << 10;
-/// The longest pause within a response, unless a log is followed.
+/// The idle timeout within a response, unless a log is followed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl AgentClient {
@@ -52,8 +52,8 @@ impl AgentClient {
         Ok(Self { node: node.clone(), url, http: app.agent(node) })
     }
 
-    /// Returns a replica's log. The agent must start to answer within `time_limit`. After that, it may only make long
-    /// pauses if the log is followed.
+    /// Returns a replica's log. The response must start within `time_limit`. After that, an idle timeout applies unless the log is
+    /// followed.
     pub(crate) async fn log(&self, path: &str, time_limit: Duration, follow: bool) -> Result<Response, ApiError> {
         let answer = self.get(path, time_limit).await?;
         let has_times = answer.headers().get(CONTENT_TYPE).is_some_and(|kind| kind == TIMED_LOG);
@@ -80,8 +80,8 @@ impl AgentClient {
         Ok(response)
     }
 
-    /// Returns another value that the agent knows. The response must start within `time_limit`, be complete after the same
-    /// time again, and have at most `max` bytes.
+    /// Fetches JSON from the agent. The headers and the body must each arrive within `time_limit`, and the body may have at most `max`
+    /// bytes.
     pub(crate) async fn json<T>(&self, path: &str, time_limit: Duration, max: usize) -> Result<T, ApiError>
     where
         T: DeserializeOwned + Send + 'static,

@@ -52,9 +52,9 @@ pub(crate) struct App {
     pub(crate) membership: watch::Receiver<Option<Arc<Members>>>,
     /// The servers that this one only knows from other servers.
     pub(crate) peer_reports: Arc<PeerReports>,
-    /// The vault, which opens secrets.
+    /// Decrypts secrets.
     pub(crate) vault: Arc<SecretStore>,
-    /// The packages of programs.
+    /// The package store.
     pub(crate) packages: Arc<PackageReplicator>,
     /// The HTTP client for the other servers.
     pub(crate) http: Http,
@@ -70,17 +70,17 @@ pub(crate) struct App {
     pub(crate) forward_permits: tokio::sync::Semaphore,
     /// Limits the streams of heartbeats.
     pub(crate) open_streams: OpenStreams,
-    /// The names of pools that machines are joining under.
+    /// The node names reserved for pool machines that are joining.
     pub(crate) joining_names: JoiningNames,
     /// Limits the entries about secrets given to nodes in the audit log.
     pub(crate) secret_reads: parking_lot::Mutex<SecretReads>,
-    /// Gives requests their dates.
+    /// Timestamps requests, for the expiry of idempotency keys.
     pub(crate) request_clock: parking_lot::Mutex<RequestClock>,
     /// Locked while a search for a better layout is running.
     pub(crate) search_lock: Arc<Mutex<()>>,
-    /// Locked while a spec of several declarations is checked and put in force.
+    /// Held while a spec with several stacks is validated and applied.
     pub(crate) apply_lock: Mutex<()>,
-    /// Locked while a status is made and written.
+    /// Held while a status is computed and serialized.
     pub(crate) status_lock: Arc<Mutex<()>>,
     /// Locked by the one request that may wait for the observations in [`App::look`].
     pub(crate) observation_lock: Mutex<()>,
@@ -88,13 +88,13 @@ pub(crate) struct App {
     pub(crate) snapshot_lock: Arc<Mutex<()>>,
     /// The orders in which nodes get recently requested closures from each other.
     pub(crate) distribution_orders: parking_lot::Mutex<DistributionOrders>,
-    /// Decides which requests are let in.
+    /// Admission control.
     pub(crate) admission: Admission,
     /// Limits the memory for parsed request bodies.
     pub(crate) parse_memory: ParseMemory,
     /// Keeps requests that all agents send at once from holding up Raft.
     pub(crate) compute_limit: ComputeLimit,
-    /// The same for reports. They have turns of their own, so that leases do not wait behind plans.
+    /// The same for reports. They have separate permits, so that lease renewals do not queue behind node configs.
     pub(crate) report_limit: ComputeLimit,
     /// The history, and the other work for metrics.
     pub(crate) monitoring: Monitoring,
@@ -105,12 +105,11 @@ pub(crate) struct App {
     /// Locked while files are evaluated.
     pub(crate) evaluation_lock: Arc<Mutex<()>>,
     pub(crate) extras: Extras,
-    /// Tries out the templates of a spec.
+    /// Validates a spec's templates by rendering them.
     pub(crate) templates: TemplateWorker,
-    /// Time when this server last heard from another server that leads, in milliseconds since 1970; 0 if it has not
-    /// yet.
+    /// The time of the last contact with another server as leader, in Unix milliseconds; 0 for never.
     pub(crate) last_leader_contact: AtomicU64,
-    /// True when the server is stopping. Then no request waits any longer.
+    /// True when the server is shutting down. Long polls then return immediately.
     pub(crate) ends: watch::Receiver<bool>,
 }
 
@@ -119,8 +118,7 @@ impl App {
     /// weeks.
     pub(crate) const RENEWALS: Rate = Rate { burst: 20, refill: Millis::new(300_000) };
 
-    /// Returns the current state: this server confirms that it leads, and has applied everything that was committed
-    /// before.
+    /// Returns the state for a linearizable read: this server confirms its leadership, and has applied everything committed before.
     pub(crate) async fn state(&self) -> Result<Arc<State>, ApiError> {
         Ok(self.group.current_state().await?)
     }
@@ -193,7 +191,7 @@ impl App {
         }
     }
 
-    /// Returns the troubles of servers; none if this one does not lead.
+    /// Returns the conditions of servers; none if this one is not the leader.
     pub(crate) async fn server_conditions(&self) -> Vec<NodeCondition> {
         let of_servers = |seen: &Observations| {
             let conditions = seen.node_conditions().all().iter();
@@ -202,7 +200,7 @@ impl App {
         self.leader_state.look(of_servers).await.unwrap_or_default()
     }
 
-    /// Returns the date for a request that arrives now.
+    /// Returns the timestamp for a request that arrives now.
     async fn date(&self) -> Timestamp {
         let now = self.clock.now();
         // If this server does not lead, the command is refused anyway.
@@ -223,7 +221,7 @@ impl App {
         state.requests.outcome(&write.request(self.clock.now()))
     }
 
-    /// Returns the age of a response that this server makes from its own `state`.
+    /// Returns the freshness of a stale read from `state`.
     pub(crate) fn stale(&self, state: &State) -> Stale {
         let leader_state = self.group.since_quorum_ack().map(|ago| self.clock.now() - Millis::from(ago));
         let heard = || Some(self.last_leader_contact.load(Ordering::Relaxed)).filter(|heard| *heard > 0);

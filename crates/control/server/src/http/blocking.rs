@@ -17,8 +17,8 @@ pub(crate) async fn blocking<T: Send + 'static>(compute: impl FnOnce() -> T + Se
 
 /// Runs a future that may compute for a long time between its waits. The other tasks move to another thread meanwhile.
 ///
-/// Unlike [`blocking`], this leaves no work behind when it is dropped. So a client that hangs up does not get its place
-/// back while the server still computes for it.
+/// Unlike [`blocking`], this leaves no work running when it is dropped. So a client that disconnects does not get its slot back while the
+/// server still computes for it.
 pub(super) async fn may_block<F: Future>(future: F) -> F::Output {
     if Handle::current().runtime_flavor() == RuntimeFlavor::CurrentThread {
         return future.await;

@@ -83,8 +83,7 @@ impl<T: DeserializeOwned + Send + 'static> JsonBody<T> {
         json(self.content).await
     }
 
-    /// Parses a body that all nodes may send at once. Large bodies need no turn, because they are parsed on other
-    /// threads.
+    /// Parses a body that all nodes may send concurrently. Large bodies need no permit, because they are parsed on other threads.
     pub(crate) async fn parse_throttled(self, compute_limit: &ComputeLimit) -> Result<T, ApiError> {
         let content = self.content;
         if content.len() > LARGE { json(content).await } else { compute_limit.run(|| parse(&content)).await }
@@ -106,7 +105,7 @@ pub(crate) async fn json<T: DeserializeOwned + Send + 'static>(body: Bytes) -> R
 }
 
 fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
-    // The library would take a list for the fields of an object, in their order, and an empty one for all their defaults.
+    // Serde would read an array as a struct's fields in order, and an empty one as all defaults.
     if body.trim_ascii_start().starts_with(b"[") {
         return Err(ApiError::invalid("invalid request body: must not be a JSON array"));
     }

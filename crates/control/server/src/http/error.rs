@@ -8,14 +8,13 @@ use icefield_raft::ProposeError;
 
 use super::limits;
 
-/// Marks the response of a server that could not complete a request because it does not lead, or no longer led when the
-/// request was done. The request may be sent again, because its idempotency key ensures that it is carried out only
-/// once. The header's value says if it may have been carried out already.
+/// Marks a response as retryable: the server was not the leader, or lost leadership during the request. The idempotency key makes a retry
+/// safe. The value says whether the request may have been applied already.
 const RETRY: HeaderName = HeaderName::from_static("icefield-retry");
 const NOT_APPLIED: HeaderValue = HeaderValue::from_static("not-applied");
 const MAYBE_APPLIED: HeaderValue = HeaderValue::from_static("maybe-applied");
 
-/// The reason why a request failed, as its sender gets it.
+/// An error response.
 #[derive(Debug)]
 pub(crate) struct ApiError {
     body: ErrorBody,
@@ -36,7 +35,7 @@ impl ApiError {
         self.body
     }
 
-    /// Refuses a request that is itself wrong.
+    /// Rejects a malformed request.
     pub(crate) fn invalid(message: impl Into<String>) -> Self {
         Self::new(ErrorCode::Invalid, message)
     }
@@ -46,17 +45,17 @@ impl ApiError {
         Self::new(ErrorCode::NotFound, message)
     }
 
-    /// Refuses a request because this server has too much to do; `why` says with what.
+    /// Sheds a request because this server is overloaded; `why` names the exhausted resource.
     pub(crate) fn overloaded(why: impl std::fmt::Display) -> Self {
         Self::new(ErrorCode::Overloaded, format!("server overloaded: {why}; try again in a moment"))
     }
 
-    /// Refuses a request because this server is stopping. Another one may be asked.
+    /// Rejects a request because this server is shutting down. The client may try another.
     pub(crate) fn shutting_down() -> Self {
         Self::new(ErrorCode::Unavailable, "this server is shutting down; try another one")
     }
 
-    /// Refuses a request because this server does not lead. Another one may be asked.
+    /// Rejects a request because this server is not the leader. The client may try another.
     pub(crate) fn not_leader() -> Self {
         let body = ErrorBody::new(ErrorCode::Unavailable, "the cluster currently has no leader; try again");
         Self { body, retry: Some(NOT_APPLIED) }
@@ -90,7 +89,7 @@ impl ApiError {
     }
 }
 
-/// Describes how a server's trouble keeps the servers from agreeing. Returns `None` if it does not.
+/// Describes how a server's condition prevents a commit. Returns `None` if it does not.
 fn reason(condition: &NodeCondition) -> Option<String> {
     let server = condition.machine.name();
     match &condition.kind {
@@ -140,7 +139,7 @@ impl From<ProposeError> for ApiError {
     }
 }
 
-/// Copies the mark from the headers of another server's response to those of `response`, which passes it on.
+/// Copies the retry header from another server's response to the forwarded `response`.
 pub(crate) fn retry_marker(from: &HeaderMap, response: &mut HeaderMap) {
     if let Some(mark) = from.get(RETRY) {
         response.insert(RETRY, mark.clone());

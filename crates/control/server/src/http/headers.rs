@@ -7,8 +7,7 @@ pub(crate) const KEY: HeaderName = HeaderName::from_static(IdempotencyKey::HEADE
 /// Marks a request that a server has forwarded. It is not forwarded again.
 pub(crate) const FORWARDED: HeaderName = HeaderName::from_static("icefield-forwarded");
 
-/// The header in which a server that forwards a request names the original sender. It is only believed if it comes from
-/// a server.
+/// The header that names the original sender of a forwarded request. It is trusted only from servers.
 pub(crate) const PEER: HeaderName = HeaderName::from_static("icefield-peer");
 
 /// The header with the span that a request is a part of.

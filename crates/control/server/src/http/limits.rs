@@ -1,5 +1,5 @@
-//! The limits on the work that a server accepts at once, and its timeouts for slow clients. A request beyond the limits
-//! is refused at once, so that those in progress remain fast.
+//! A server's concurrency limits, and its timeouts for slow clients. Excess requests are shed immediately, so that those in flight stay
+//! fast.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use icefield_api::{BodySize, FilePart, RequestKind};
 /// some more.
 pub(crate) const CONNECTIONS: usize = 65_536;
 
-/// The timeout for a client to prove who it is: by its certificate, or by a request with a token.
+/// The time within which a client must authenticate, by certificate or by a request with a token.
 pub(crate) const AUTHENTICATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout for a client to send the head of a request. It is also the timeout for an idle connection.
@@ -22,7 +22,7 @@ pub(crate) const HEAD_BYTES: usize = 32 << 10;
 /// The maximum number of header lines.
 pub(crate) const HEADERS: usize = 64;
 
-/// The longest pause that a sender may make within a body.
+/// The idle timeout within a request body.
 pub(crate) const BODY_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The timeout for a whole body.
@@ -41,17 +41,16 @@ pub(crate) const fn body_limit(size: BodySize) -> usize {
 /// The maximum size of a message between servers, in bytes: it may be a snapshot of the largest state.
 pub(crate) const PEER_BODY: usize = 4 << 30;
 
-/// The timeout for a client that does not take the next part of a response.
+/// The timeout for a client that stops reading a response.
 pub(crate) const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The memory for responses that wait for their clients, in bytes. When it gets full, the clients with most of them get
-/// no more.
+/// The memory for unread responses, in bytes. As it fills, the clients that hold the most are rejected first.
 pub(crate) const RESPONSE_MEMORY: usize = 512 << 20;
 
-/// The size of the waiting answers that each client may have in any case, in bytes.
+/// The memory for unread responses that each client is guaranteed, in bytes.
 pub(crate) const RESPONSE_MEMORY_PER_CLIENT: usize = 8 << 20;
 
-/// The minimum that a waiting answer is charged with, in bytes.
+/// The minimum charge for an unread response, in bytes.
 pub(crate) const MIN_RESPONSE_CHARGE: usize = 4 << 10;
 
 /// The maximum size of a response, in bytes, that is read from another server to its end before it is passed on, so that
@@ -65,8 +64,7 @@ pub(crate) const RETRY_AFTER: u32 = 1;
 pub(crate) struct RequestLimit {
     /// The maximum number of these requests.
     pub(crate) total: usize,
-    /// The number of parts into which the free places are divided, of which one requester may take one. A node needs
-    /// only a few places, and there are thousands of nodes.
+    /// One requester may take this fraction (1/N) of the free slots. A node needs only a few, and there are thousands of nodes.
     pub(crate) divisor: usize,
     /// A noun for these requests, for messages.
     pub(crate) noun: &'static str,

@@ -9,8 +9,8 @@ use icefield_spec::{Name, NotFound, ServiceName, ServiceRef};
 use super::auth::sender::Sender;
 use super::error::ApiError;
 
-/// Returns the service or job that a path names: `shop.web`, `shop%2Fweb` or just `web`. Someone who may change only
-/// `namespaces` means those first. A name that nothing has is returned as it is, for the response to name it.
+/// Resolves the service or job in a path: `shop.web`, `shop%2Fweb` or just `web`. For a caller limited to `namespaces`, those take
+/// precedence. An unknown name is returned unchanged, so that the error can quote it.
 ///
 /// # Errors
 /// The text is not a name, or several namespaces have it.

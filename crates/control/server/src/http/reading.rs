@@ -18,7 +18,7 @@ use super::watch::query;
 #[derive(Debug, Clone, Copy, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct ReadQuery {
-    /// True if the response may come from this server's own state.
+    /// True if a stale read is allowed.
     #[serde(default)]
     pub(crate) stale: bool,
 }
@@ -30,7 +30,7 @@ pub(crate) struct Read {
     pub(crate) stale: Option<Stale>,
 }
 
-/// A response that may be out of date. If so, it also has a header that says so.
+/// The response to a read. A stale one also gets a header with its age.
 pub(crate) struct ReadResponse<T> {
     pub(crate) body: T,
     pub(crate) stale: Option<Stale>,
@@ -78,7 +78,7 @@ impl<T: Serialize> ReadResponse<T> {
 }
 
 impl<T> Encoded<T> {
-    /// Creates the response that there is nothing new.
+    /// Creates the response for "no change".
     pub(crate) fn nothing() -> Self {
         Self { response: axum::http::StatusCode::NO_CONTENT.into_response(), value: PhantomData }
     }
@@ -110,8 +110,7 @@ pub(crate) fn add_age_header(stale: Option<Stale>, mut response: Response) -> Re
     response
 }
 
-/// Returns true if a request accepts a response from this server's own state. Mistakes in its query are reported by its
-/// handler.
+/// Returns true if a request allows a stale read. Errors in its query are reported by its handler.
 pub(crate) fn is_stale(operation: &Operation, parts: &Parts) -> bool {
     operation.is_local || asks_for_stale(&parts.method, &parts.uri)
 }

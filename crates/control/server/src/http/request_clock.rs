@@ -1,14 +1,13 @@
 use icefield_spec::Timestamp;
 
-/// Gives requests their dates, by which the state decides how long to remember them. A leader continues from the date
-/// of the newest remembered request, and adds the time that has passed since. So a leader whose clock is ahead of the
-/// previous leader's forgets nothing early.
+/// Timestamps requests, which determines when their idempotency keys expire. A leader continues from the newest recorded timestamp and adds
+/// elapsed time, so a leader whose clock is ahead of its predecessor's expires nothing early.
 #[derive(Debug, Default)]
 pub(crate) struct RequestClock {
     begin: Option<TermStart>,
 }
 
-/// The first date of a term.
+/// The first timestamp of a term.
 #[derive(Debug, Clone, Copy)]
 struct TermStart {
     term: u64,
@@ -18,14 +17,13 @@ struct TermStart {
 }
 
 impl RequestClock {
-    /// Returns the date at the time `now`, or `None` if no date was given in this term yet.
+    /// Returns the timestamp for `now`, or `None` if none was issued in this term yet.
     pub(crate) fn date(&self, term: u64, now: Timestamp) -> Option<Timestamp> {
         let begin = self.begin.filter(|begin| begin.term == term)?;
         Some(begin.date + (now - begin.at))
     }
 
-    /// Does the same, but if no date was given in this term yet, it begins with the date `newest`, or with `now` if no
-    /// request is remembered.
+    /// Like [`Self::date`], but starts a new term at `newest`, or at `now` if no request is recorded.
     pub(crate) fn begin(&mut self, term: u64, newest: Option<Timestamp>, now: Timestamp) -> Timestamp {
         self.date(term, now).unwrap_or_else(|| {
             let date = newest.unwrap_or(now);

@@ -52,9 +52,9 @@ const LIMITS: Limits = Limits {
     }),
 };
 
-/// Serves connections until `ends` is true and the requests in progress have been answered. The connections use TLS
-/// with the identity in `keyring`, or are plain if there is none. With `token`, only requests that have it are let in.
-/// With `runtimes`, which are for control and for the crowd, only the messages of Raft are answered on the present one.
+/// Serves connections until `ends` is true and in-flight requests have completed. Connections use TLS with the identity in `keyring`, or
+/// plain HTTP without one. With `token`, only requests that carry it are admitted. With `runtimes` (control and bulk), only Raft messages
+/// are handled on the current runtime.
 pub(crate) async fn serve(
     listener: TcpListener,
     keyring: Option<Keyring>,
@@ -85,8 +85,8 @@ struct RouterService {
     servers: Mutex<VecDeque<IpAddr>>,
 }
 
-/// Passes the requests of one connection to the router, with the [`Peer`] that sends them. As long as the peer has not
-/// proven who it is, they also carry the connection's [`ConnectionSlot`].
+/// Passes the requests of one connection to the router, with the [`Peer`] that sends them. Until the peer has authenticated, they also
+/// carry the connection's [`ConnectionSlot`].
 struct Requests {
     peer: Arc<Peer>,
     slot: Arc<ConnectionSlot>,

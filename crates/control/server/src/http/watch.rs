@@ -13,7 +13,8 @@ use super::error::ApiError;
 
 /// The maximum time that a watch may wait.
 pub(crate) const MAX_WAIT: Duration = Duration::from_secs(60);
-/// The same for an agent's requests for its plan and for endpoints. A large fleet would otherwise ask thousands of times a second.
+/// The same for an agent's long polls for its node config and for endpoints. A large fleet would otherwise poll thousands of times a
+/// second.
 pub(crate) const MAX_AGENT_WAIT: Duration = Duration::from_secs(300);
 
 /// The query of a watch. It is answered once the index is greater than `after`, or after `wait` milliseconds.
@@ -22,12 +23,12 @@ pub(crate) const MAX_AGENT_WAIT: Duration = Duration::from_secs(300);
 pub(crate) struct Watch {
     after: Option<u64>,
     wait: Option<u64>,
-    /// True if the response may come from this server's own state.
+    /// True if a stale read is allowed.
     #[serde(default)]
     pub(crate) stale: bool,
 }
 
-/// The changes that make an index rise.
+/// The changes that advance a watch index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum IndexSource {
     /// Changes of the state.

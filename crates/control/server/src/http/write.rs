@@ -12,10 +12,10 @@ use super::body::JsonBody;
 use super::error::ApiError;
 use super::headers::KEY;
 
-/// A request that changes something, and its body.
+/// A write request and its body.
 pub(crate) struct JsonWrite<T>(pub(crate) Write, pub(crate) JsonBody<T>);
 
-/// A request that changes something.
+/// A write request: its idempotency key, content hash and author.
 pub(crate) struct Write {
     key: Fingerprint,
     content: Fingerprint,
@@ -24,13 +24,12 @@ pub(crate) struct Write {
 }
 
 impl Write {
-    /// Returns the data by which the state remembers the request.
+    /// Returns the record by which the state deduplicates the request.
     pub(crate) fn request(&self, at: Timestamp) -> state::Request {
         state::Request { key: self.key, content: self.content, at }
     }
 
-    /// Hides the secret content of the request: the data that the state remembers reveals nothing about it to anybody
-    /// who does not have `salt`.
+    /// Salts the content hash, so that the stored record reveals nothing about a secret to anyone without `salt`.
     pub(crate) fn salted(self, salt: &[u8]) -> Self {
         Self { content: Fingerprint::of([salt, &self.body]), ..self }
     }

@@ -7,8 +7,8 @@ use icefield_raft::{Group, Leader};
 
 /// Tells the group that this server is reached at the URL `api`, if the group has another URL recorded.
 ///
-/// `announce` sends the new URL to any of the servers with the given URLs. It is needed because a server that led before it
-/// moved gets no messages at its new address, and so does not learn who leads now.
+/// `announce` sends the new URL to any of the given servers. It is needed because a former leader that changed its address receives no
+/// messages there, and so never learns who the leader is.
 #[tracing::instrument(name = "address_announcement", skip_all)]
 pub async fn announce_address<F, E>(group: Arc<Group>, api: String, announce: impl Fn(Vec<String>) -> F)
 where

@@ -1,4 +1,4 @@
-//! The list of the cluster's servers, for everyone who has to find them: agents, users' commands, and servers that were away.
+//! The cluster's membership, for server discovery by agents, the CLI, and servers that were offline.
 //!
 //! The functions that contact other servers are passed in, so that a simulation can use its own network.
 
@@ -51,7 +51,7 @@ fn key(state: &State, server: &str) -> Option<KeyPin> {
     state.trust.enrolled.get(&identity)?.keys.first().copied()
 }
 
-/// Keeps the roster up to date. Returns when the group has ended.
+/// Keeps the membership list up to date. Returns when Raft shuts down.
 pub(crate) async fn keep(group: Arc<Group>, membership: watch::Sender<Option<Arc<Members>>>) {
     let mut members = group.members();
     let mut state = group.changes();
@@ -113,7 +113,7 @@ impl PeerReports {
         self.heard().unreachable = unreachable;
     }
 
-    /// Returns the names of the servers whose silence may be why there is no leader.
+    /// Returns the unreachable servers that may explain why there is no leader.
     pub(crate) fn unreachable(&self) -> Vec<String> {
         self.heard().unreachable.clone()
     }
@@ -121,9 +121,9 @@ impl PeerReports {
     /// Returns true if `server`, whose certificate starts at `starts` and is for `key`, may send messages to this
     /// server's part of `group`.
     ///
-    /// A server that has just joined knows no others yet, so it lets any server speak. A removed server may speak as
-    /// long as it has a seat. A server is refused if its name was given to another one since, or if its key is not the
-    /// one recorded for its name. A server that was away trusts the others about who has joined meanwhile.
+    /// A server that has just joined knows no peers yet, so it accepts any server. A removed server is accepted while it is still a Raft
+    /// member. A server is rejected if its name was reassigned, or if its key does not match the pinned one. A server that was offline
+    /// trusts its peers about who has joined meanwhile.
     pub async fn may_speak(&self, group: &Group, server: &Name, starts: Timestamp, key: Option<KeyPin>) -> bool {
         let state = group.state().await;
         let identity = Identity::Server(server.clone());

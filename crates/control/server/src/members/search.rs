@@ -7,15 +7,14 @@ use tokio::time::timeout;
 
 use super::{PeerReports, key};
 
-/// Looks for the other servers while this one hears from no leader, or leads and gets no responses.
+/// Peer discovery, which runs while this server has no contact with a leader, or is a leader without a quorum.
 ///
-/// A server that was away knows the members as of then. The current leader may have joined since or have another key.
-/// This server may even have been removed, which nobody tells a leader that was cut off. So it asks the servers that it
-/// knows for the current list.
+/// A server that was offline has a stale membership. The current leader may have joined since or have another key. This server may even
+/// have been removed, which a partitioned leader is never told. So it queries its known peers for the current list.
 pub struct Search<A> {
     /// This server's part of the group.
     pub group: Arc<Group>,
-    /// The means to ask other servers.
+    /// The transport for querying other servers.
     pub others: A,
     /// The URLs of servers that the user has named. They are asked if none of the known ones answers, and while this
     /// server joins.
@@ -27,7 +26,7 @@ pub struct Search<A> {
 impl<A: ServerDiscovery> Search<A> {
     /// The time without a leader after which the others are asked. A normal election takes less.
     const LEADERLESS_TIMEOUT: Duration = Duration::from_secs(1);
-    /// The longest pause between two rounds of questions.
+    /// The maximum backoff between discovery rounds.
     const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
     /// Searches whenever it is needed, for as long as the future is awaited.
@@ -136,7 +135,7 @@ impl<A: ServerDiscovery> Search<A> {
 impl<A: ServerDiscovery> ServerDiscovery for Search<A> {
     type Error = A::Error;
 
-    /// Leaves out this server's own answer. It gets its own question if it has taken the address of a server that it knows.
+    /// Omits this server's own response. It receives its own query if it has taken over the address of a known peer.
     async fn ask(&self, servers: &[String], max: usize) -> Result<Vec<ServerList>, A::Error> {
         let mut responses = self.others.ask(servers, max).await?;
         responses.retain(|response| response.name != self.group.name());

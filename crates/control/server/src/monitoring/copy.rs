@@ -1,4 +1,4 @@
-//! Copies from the other servers what this one's history lacks.
+//! Anti-entropy for the metrics history: fetches missing blocks from the other servers.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Requests to servers outside the cluster: collectors, Prometheus, webhooks, providers of logins.
+//! Requests to external services: collectors, Prometheus, webhooks and identity providers.
 
 use std::error::Error as _;
 use std::path::{Path, PathBuf};
@@ -19,8 +19,7 @@ use crate::http::App;
 /// The time for a whole request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The reason why a request has failed. It has nothing of the response's body, which may repeat a secret, or come from a port that
-/// only this machine should reach.
+/// An error from an external request. It omits the response body, which may echo a secret or come from an internal port (SSRF).
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ExternalError {
     #[error("unexpected HTTP status {0}")]

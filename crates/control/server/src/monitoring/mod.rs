@@ -2,7 +2,7 @@
 //! (`record`), finds conditions (`objectives`, `symptoms`, `probes`), sends them as alerts (`alerts`),
 //! chooses numbers of replicas (`autoscale`), and exports metrics (`export`) and the traces of applies (`traces`).
 //!
-//! None of it is needed to run the cluster. So no failure here ends the server, and all that takes time runs on other threads.
+//! None of it is needed to run the cluster. So no failure here stops the server, and slow work runs on other threads.
 
 mod alerts;
 pub(crate) mod autoscale;
@@ -57,7 +57,7 @@ pub(crate) struct Monitoring {
     /// Limits the scrapes of this server at a time. Each holds a status and a thread.
     pub(crate) scrapes: Arc<Semaphore>,
     recorder: Mutex<Recorder>,
-    /// The services whose number of replicas this leader chooses.
+    /// The autoscaler of each service with `auto()`.
     autoscalers: Mutex<BTreeMap<ServiceName, autoscale::Autoscaler>>,
     /// The use of the services' replicas, as this leader has last read it from the history.
     uses: Mutex<BTreeMap<ServiceName, sizes::MeasuredUsage>>,
@@ -125,7 +125,7 @@ impl Monitoring {
     }
 }
 
-/// Does the work for as long as the future is awaited.
+/// Runs all monitoring tasks until cancelled.
 pub(crate) async fn run(app: Arc<App>) {
     let lead = async {
         let mut leader = app.group.leader();
@@ -157,7 +157,7 @@ pub(crate) async fn run(app: Arc<App>) {
         }
     };
     tokio::join!(lead, copy::run(&app), alerts::watch_quorum(&app));
-    // The server takes the first task that ends for the one that serves requests.
+    // Never return: at shutdown, the server assumes that the first task to finish is the HTTP listener.
     std::future::pending::<()>().await;
 }
 
@@ -172,7 +172,7 @@ pub(crate) async fn set_findings(app: &App, source: FindingSource, conditions: V
     let _ = app.leader_state.observe(|seen, now| seen.set_findings(source, conditions, now)).await;
 }
 
-/// Adds an event. Returns false if the servers have not agreed on it.
+/// Adds an event. Returns false if it was not committed.
 pub(crate) async fn add_event(app: &App, kind: EventKind, subject: String, message: String) -> bool {
     let notes = vec![(kind, subject, Line::from(message).into())];
     app.group.propose(Command::Note { at: app.clock.now(), notes }).await.is_ok()

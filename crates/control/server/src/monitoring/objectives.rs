@@ -1,4 +1,4 @@
-//! Judges the objectives of services.
+//! Evaluates the SLOs of services.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use icefield_spec::{Millis, Name, ServiceName, Spec};
 use super::{add_event, now};
 use crate::http::App;
 
-/// The severity of each objective at its last judgement in this term; `None` if its budget does not burn too fast.
+/// The severity of each SLO at its last evaluation in this term; `None` if its burn rate is acceptable.
 #[derive(Default)]
 pub(super) struct Objectives(BTreeMap<(ServiceName, Name), Option<Severity>>);
 
@@ -27,7 +27,7 @@ impl Objectives {
         }
     }
 
-    /// Judges all objectives, and adds an event for each change. Returns the conditions of those whose budget burns too fast.
+    /// Evaluates all SLOs, and adds an event for each change. Returns the conditions of those whose burn rate is too high.
     pub(super) async fn evaluate(&mut self, app: &App, spec: Arc<Spec>) -> Vec<Condition> {
         let time = now(app);
         let judged = app.monitoring.history.with(move |history| {

@@ -34,7 +34,7 @@ pub(crate) struct ServerMetrics {
 impl ServerMetrics {
     pub(crate) async fn read(app: &App) -> Self {
         let state = app.group.state().await;
-        // A server that only believes that it leads must not report the cluster beside the one that does.
+        // A deposed leader must not export cluster metrics alongside the real one.
         let status = match tokio::time::timeout(Duration::from_secs(2), app.state()).await {
             Ok(Ok(state)) => app.status(state).await.ok(),
             _ => None,
@@ -86,7 +86,7 @@ impl ServerMetrics {
     }
 }
 
-/// Returns the metrics of a node as OpenMetrics. The text is written here, so that a node can speak only for its own replicas.
+/// Returns a node's metrics as OpenMetrics. They are rendered here, so that a node can report only its own replicas.
 pub(crate) async fn node_metrics(app: &App, state: &State, node: &Name) -> Result<Bytes, ApiError> {
     let mut counters: NodeCounters =
         AgentClient::of(app, state, node)?.json("/v1/counters", SCRAPE_TIMEOUT, 8 << 20).await?;

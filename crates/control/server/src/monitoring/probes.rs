@@ -22,7 +22,7 @@ use crate::http::App;
 /// The time between two rounds of handshakes, and the timeout of one.
 const ROUND: Duration = Duration::from_secs(4);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The nodes that take their turn in each round, and the most failing ones that are tried again besides.
+/// The number of nodes probed per round, and the maximum number of failing ones retried in addition.
 const NODES_PER_ROUND: usize = 64;
 /// The failed handshakes in a row after which a node counts as unreachable.
 const FAILURES: u32 = 3;

@@ -1,4 +1,4 @@
-//! The loop from measurements to plans: the inputs of a search for a better layout, and the rule that accepts its results.
+//! Scheduled rebalancing: the measured inputs of a search, and the policy that accepts its results.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ pub(crate) async fn outlook(app: &App, state: &State, ahead: Millis) -> Result<F
     };
     let growing: Vec<_> = {
         let autoscalers = app.monitoring.autoscalers.lock();
-        // A service whose number is only proposed, or was set by hand, will not grow into the room.
+        // A service that is pinned or only gets recommendations will not grow into the reserved capacity.
         let acting = autoscalers.iter().filter(|(name, own)| !own.auto.recommend && state.scales.get(name).is_none());
         acting.filter_map(|(name, own)| Some((name.clone(), own.clone(), service(name)?.replicas))).collect()
     };
@@ -68,7 +68,7 @@ async fn round(app: &App, rule: RebalanceRule) -> Result<(), ApiError> {
     };
     let mut proposal = rebalance::search(app, request.clone(), 1).await?;
     if !is_worth_its_moves(&proposal, rule) {
-        // The reservations must then find room with only the moves that make it.
+        // Search again with only the moves that free capacity for the reservations.
         proposal = rebalance::search(app, RebalanceRequest { seconds: Some(1), moves: Some(0), ..request }, 1).await?;
     }
     let state = app.state().await?;

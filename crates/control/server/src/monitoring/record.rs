@@ -1,4 +1,4 @@
-//! The leader's steps: it ends each one, stores its rows, and judges the objectives.
+//! The leader's recording loop: it closes each step, stores its rows, and evaluates the SLOs.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use super::symptoms::ErrorRates;
 use super::{LatestMeasurements, autoscale, now, set_findings, sizes};
 use crate::http::App;
 
-/// The seconds that a new leader waits before it judges anything. Until it has heard of the nodes, all services seem to be down.
+/// The seconds that a new leader waits before evaluating anything. Until the nodes have reported, all services appear down.
 const WARMUP_SECONDS: u32 = 3;
 /// The seconds over which the live view shows the share of failed requests.
 const RECENT: u32 = 120;
@@ -60,7 +60,7 @@ async fn record(
 ) -> Option<usize> {
     let recorder = std::mem::take(&mut *app.monitoring.recorder());
     let hardware = std::mem::take(&mut *app.monitoring.hardware());
-    // A leader that is cut off hears of no node, and must not record that as an outage.
+    // A partitioned leader gets no heartbeats, and must not record that as an outage.
     let state = app.state().await.ok()?;
     let spec = Arc::clone(state.spec.as_ref()?);
     let status = app.status(Arc::clone(&state)).await.ok()?;

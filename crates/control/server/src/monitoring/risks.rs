@@ -1,4 +1,4 @@
-//! The leader's watch for signs that nodes are about to fail. It judges them after each step.
+//! Tracks signals that nodes are about to fail. The leader scores them after each step.
 
 use std::collections::BTreeMap;
 
@@ -95,7 +95,7 @@ impl RiskWatch {
                 ),
                 (FailureSignal::Restarts, seen.started != before.started),
                 (FailureSignal::BadClock, report.is_some_and(|(_, ahead)| ahead.abs_diff(usual) > CLOCK_TOLERANCE)),
-                // A node that was emptied has been switched off on purpose.
+                // A drained node was switched off on purpose.
                 (
                     FailureSignal::Lost,
                     seen.is_lost
@@ -108,7 +108,7 @@ impl RiskWatch {
         let fleet: Vec<Member<'_>> = nodes.iter().map(|node| member(node)).collect();
         let risks = self.risks.get_or_insert_with(|| Risks::resume(&state.risks, now));
         risks.note(&fleet, &signals, now);
-        // A lost node must have its risk when it returns, and must not use up the places of those that can still be left.
+        // A lost node must keep its risk for when it returns, but must not count against the limit on nodes that can still be avoided.
         let (lost, present): (Vec<_>, Vec<_>) = nodes.iter().partition(|node| node.state == NodeState::Lost);
         let mut judged = risks.evaluate(
             &present.into_iter().map(|node: &&NodeStatus| member(node)).collect::<Vec<_>>(),

@@ -1,4 +1,4 @@
-//! The leader's choice of sizes for replicas, and its proposals for the others. It learns them from the history every half hour.
+//! Vertical autoscaling, and size recommendations for other services. The leader derives them from the history every half hour.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -40,18 +40,18 @@ pub(super) struct MeasuredUsage {
 }
 
 impl MeasuredUsage {
-    /// True if an hour of a `day` was measured. Less may be only the work of starting.
+    /// True if at least an hour of a `day` was measured. Less may cover only startup.
     const fn is_proven(&self, day: u32) -> bool {
         self.measured >= day / 24
     }
 }
 
-/// The past of one service.
+/// The usage history of one service.
 #[derive(Debug, Default)]
 struct UsageHistory {
     /// The cores of a replica in each interval of the day before the last one, and of the last one.
     cores: [Vec<f32>; 2],
-    /// The most memory of a replica on each day, oldest first.
+    /// A replica's peak memory on each day, oldest first.
     peaks: Vec<f32>,
 }
 
@@ -70,7 +70,7 @@ fn was_killed(state: &State, service: &ServiceName, day: u32, now: u32) -> bool 
     killed.is_some_and(|at| (at.millis() / 1_000).abs_diff(now.into()) < u64::from(day * MEMORY_DAYS))
 }
 
-/// Returns the size to propose for replicas of `unit` that have `present`. The peak that ends in a kill is rarely measured.
+/// Returns the recommended size for replicas of `unit` that have `present`. The peak that causes an OOM kill is rarely sampled.
 fn proposal(unit: &Unit, known: &MeasuredUsage, present: Size) -> Size {
     let memory = match known.proposed.memory {
         _ if !shows_memory(unit) => present.memory,
@@ -212,7 +212,7 @@ fn evaluate(
     rest.into_iter().enumerate().filter_map(measured).collect()
 }
 
-/// Returns the change of a service's size that its use calls for. It gets less only after nine tenths of a day were measured.
+/// Returns the resize that a service's usage calls for. It shrinks only after nine tenths of a day were measured.
 fn change(state: &State, name: &ServiceName, known: &MeasuredUsage) -> Option<SizeChange> {
     let record = state.services.get(name)?;
     let unit = record.target_unit()?;

@@ -53,7 +53,7 @@ impl HistoryStore {
                 tracing::warn!("{error}");
                 error.is_corruption()
             }
-            // The database trusts its pages, and panics over those that a disk has changed.
+            // The database trusts its pages, and panics on corrupt ones.
             Err(_) => true,
         };
         let open = Arc::clone(&self.open);

@@ -1,4 +1,4 @@
-//! Finds the services whose clients get many errors from gateways, and the nodes whose clocks are wrong.
+//! Detects high gateway error rates of services, and clock skew of nodes.
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 use super::external::collector_url;
 use crate::http::App;
 
-/// The most traces at a time, and the most replicas of a node that get a span with one plan.
+/// The maximum number of concurrent traces, and of replica spans sent with one node config.
 const TRACES: usize = 32;
 const SPANS_OF_NODE: usize = 64;
 /// The longest time that a rollout is followed.
@@ -40,8 +40,8 @@ pub(crate) struct Trace {
 }
 
 impl Traces {
-    /// Begins the trace of an apply of `spec`, if that declares a collector. Nodes get their plans as soon as the apply is agreed on,
-    /// so this comes before.
+    /// Starts the trace of an apply of `spec`, if that declares a collector. Nodes get their configs as soon as the apply is committed, so
+    /// this must come first.
     pub(crate) fn begin(
         &self,
         (state, spec): (&State, &Spec),
@@ -94,7 +94,7 @@ struct TracedService {
 }
 
 impl Trace {
-    /// Goes on with the trace of an apply that is in force. Returns the trace's id.
+    /// Continues the trace after the apply is committed. Returns the trace ID.
     pub(crate) fn start(self: Arc<Self>, app: &Arc<App>, revision: Revision, by: Option<String>) -> String {
         let attributes =
             [("icefield.revision", revision.short().to_string())].into_iter().chain(by.map(|by| ("enduser.id", by)));
@@ -110,7 +110,7 @@ impl Trace {
         }
     }
 
-    /// Follows the rollouts of an apply that is in force, and sends the spans. `attributes` are those of the apply's own span.
+    /// Tracks the rollouts of a committed apply, and exports the spans. `attributes` are those of the root span.
     async fn follow(self: Arc<Self>, app: Arc<App>, attributes: Vec<(&'static str, String)>) {
         let mut open: BTreeMap<ServiceName, Option<TracedService>> =
             self.services.iter().map(|name| (name.clone(), None)).collect();

@@ -1,4 +1,4 @@
-//! The packages of programs on the servers' disks. They are not in the replicated state, which has only their names.
+//! The package store on the servers' disks. The replicated state has only the packages' names.
 //!
 //! A package counts as stored once a majority of the servers has it, as for every change. So it survives whatever the state
 //! survives. A server that lacks a package which the state names gets it from the others.

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::uploads::Uploads;
 
-/// Keeps the packages that the state names on this server's disk, and removes others.
+/// Replicates the packages that the state references to this server's disk, and garbage-collects the rest.
 pub(crate) struct PackageReplicator {
     packages: Packages,
     uploads: Mutex<Uploads>,
@@ -29,13 +29,13 @@ pub(crate) struct PackageReplicator {
 }
 
 impl PackageReplicator {
-    /// The shortest time between two looks at the state.
+    /// The minimum time between checks of the state.
     const MIN_INTERVAL: Duration = Duration::from_millis(500);
     /// The time after which a package that no server has is looked for again.
     const RETRY: Duration = Duration::from_secs(10);
-    /// The interval between two removals of packages that nothing needs.
+    /// The garbage collection interval.
     const GC_INTERVAL: Duration = Duration::from_secs(600);
-    /// The time for which a package is kept that no spec names. An apply sends the packages first, and then the spec.
+    /// The grace period for unreferenced packages. An apply uploads the packages before the spec.
     const GRACE: Duration = Duration::from_secs(3600);
     /// The time for which a request waits until this server and others have a package.
     const REPLICATION_TIMEOUT: Duration = Duration::from_secs(3);
@@ -80,7 +80,7 @@ impl PackageReplicator {
                 failed |= !self.ensure(hash).await;
                 self.requested.send_if_modified(|requested| {
                     requested.remove(&hash);
-                    // Nobody waits for a request to go.
+                    // Removing a request needs no notification.
                     false
                 });
             }
@@ -107,7 +107,7 @@ impl PackageReplicator {
                 _ = requests.changed() => continue,
                 () = sleep(delay) => {}
             }
-            // Requests do not wait, because somebody waits for them.
+            // Explicit requests skip the delay, because a client is waiting.
             let _ = timeout(Self::MIN_INTERVAL, requests.changed()).await;
         }
     }

@@ -2,11 +2,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use icefield_spec::{Bytes, Millis, Name, Timestamp};
 
-/// The time after which the disk no longer has a package that no spec uses, and an upload that was never finished.
+/// The times after which an unreferenced package, and an unfinished upload, are gone from the disk.
 const UNUSED_LIFETIME: Millis = Millis::new(2 * 3_600_000);
 const UNFINISHED_LIFETIME: Millis = Millis::new(25 * 3_600_000);
 
-/// The least that an upload is charged, in bytes. It bounds their number.
+/// The minimum charge for an upload, in bytes. It bounds their number.
 const MIN_CHARGE: u64 = 256 << 10;
 
 /// The recent uploads of tenants, by the namespaces of their tokens and the package's name.

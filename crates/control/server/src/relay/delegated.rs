@@ -9,7 +9,7 @@ use icefield_raft::Leader;
 use icefield_spec::{Millis, Name};
 use tokio::time::Instant;
 
-/// The nodes whose heartbeats this server answers by itself, as long as they only confirm their last report.
+/// The nodes whose keepalives this server handles without the leader.
 ///
 /// The leader counts them as alive with every batch. So a node stays here until a batch has named it as overdue.
 pub(super) struct DelegatedNodes {
@@ -57,7 +57,7 @@ impl DelegatedNodes {
         self.nodes.is_empty()
     }
 
-    /// Notes a heartbeat and returns its response, if it needs no other one by `leader`.
+    /// Records a keepalive and returns the cached response, unless `leader` has to issue a new one.
     pub(super) fn hear(&mut self, node: &Name, alive: &Alive, leader: &Leader, now: Instant) -> Option<HeartbeatReply> {
         // The agents of a server that cannot reach the leader must learn that in time to find another one.
         self.accepted.as_ref().filter(|(by, at)| by == leader && now - *at < self.lease.duration() / 8)?;
@@ -78,7 +78,7 @@ impl DelegatedNodes {
         })
     }
 
-    /// Returns the statement for the next batch, and stops vouching for the nodes that it names.
+    /// Returns the liveness report for the next batch, and ends the delegation of the overdue nodes in it.
     pub(super) fn liveness_report(&mut self, now: Instant) -> LivenessReport {
         let allowed = self.every.duration() + Self::OVERDUE_AFTER;
         let mut overdue = Vec::new();

@@ -37,7 +37,7 @@ const MAX_RESPONSES_PER_SECOND: f64 = 1_000.0;
 const MIN_INTERVAL: Duration = Duration::from_millis(10);
 
 impl EndpointFeed {
-    /// Waits until the table has news for `watch`, but no longer than that says.
+    /// Waits until the table has changes for `watch`, or its timeout expires.
     pub(crate) async fn watch(&self, app: &App, mut watch: EndpointWatch) -> Result<EncodedEndpointUpdate, ApiError> {
         self.want(&*app.group.state().await, &mut watch);
         let watch = Arc::new(watch);
@@ -54,7 +54,7 @@ impl EndpointFeed {
         Ok(app.compute_limit.run(|| table.news(&watch)).await)
     }
 
-    /// Has the table keep the services of `watch`. Names that a client has made up are dropped.
+    /// Subscribes the table to the services of `watch`. Unknown names are dropped.
     fn want(&self, state: &State, watch: &mut EndpointWatch) {
         let table = self.table.borrow();
         let is_listed = |service: &ServiceName| table.as_ref().is_some_and(|table| table.names().contains(service));
@@ -114,7 +114,7 @@ pub(super) async fn keep(app: Arc<App>) {
     }
 }
 
-/// Follows the leader's table.
+/// Mirrors the leader's table.
 async fn copy(app: &App, leader: &Member, mut table: EndpointTable) {
     let feed = &app.relay.endpoints;
     let client = Client::over(app.http.clone(), [leader.api.clone()]);
@@ -138,7 +138,7 @@ async fn copy(app: &App, leader: &Member, mut table: EndpointTable) {
     }
 }
 
-/// Computes the table while this server leads. Returns if it no longer does.
+/// Computes the table until this server loses leadership.
 async fn compute(app: &Arc<App>, mut table: EndpointTable) {
     let feed = &app.relay.endpoints;
     app.catalog_updater.hear().await;
@@ -161,7 +161,7 @@ async fn compute(app: &Arc<App>, mut table: EndpointTable) {
             table.get(service).is_none() || changed.as_ref().is_none_or(|changed| changed.contains(service))
         };
         let due: Vec<_> = feed.still_wanted(&mut table).into_iter().filter(|service| is_due(&table, service)).collect();
-        // The observations are locked for a few services at a time, so that heartbeats get their turn.
+        // The observations are locked for a few services at a time, so that heartbeats are not starved.
         for some in due.chunks(16) {
             let some = some.to_vec();
             let state = Arc::clone(&state);
@@ -189,7 +189,7 @@ async fn compute(app: &Arc<App>, mut table: EndpointTable) {
     }
 }
 
-/// Waits so long that work which takes `took` uses a fifth of the time. Changes within the pause are handled together.
+/// Sleeps to limit work that takes `took` to a fifth of the time. Changes in the meantime are coalesced.
 async fn rest_after(took: Duration) {
     if took > Duration::from_micros(500) {
         sleep(took * 4).await;

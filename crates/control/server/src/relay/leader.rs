@@ -19,8 +19,8 @@ use crate::leader_state::LeaseTerms;
 /// The largest batch that is handled without another thread.
 const SMALL: usize = 8;
 
-/// Answers a batch. It needs the observations only once, so it waits for at most one decision of the leader. Its registrations share
-/// an entry of the log, and its promises a confirmation.
+/// Handles a batch. It locks the observations only once, so it waits for at most one reconcile pass. Its registrations share one log entry,
+/// and its fencing leases one leadership confirmation.
 ///
 /// # Errors
 /// This server does not lead.
@@ -46,7 +46,7 @@ pub(crate) async fn answer(app: &Arc<App>, batch: RelayBatch) -> Result<RelayRes
     Ok(RelayResponse { responses: join_all(responses).await, continues })
 }
 
-/// Answers a confirmation without a batch, if this server leads a small fleet and has to wait for nothing.
+/// Handles a keepalive without batching, if this server is the leader of a small fleet and would not block.
 ///
 /// It does not queue for the observations: the leader's loop would then wait behind the threads that serve everybody.
 pub(crate) async fn leader_reply(app: &App, node: &Name, alive: Alive) -> Option<HeartbeatReply> {
@@ -67,7 +67,7 @@ pub(crate) async fn leader_reply(app: &App, node: &Name, alive: Alive) -> Option
     }
 }
 
-/// The facts that all messages of a batch are judged by.
+/// The context shared by all messages of a batch.
 struct BatchContext {
     state: Arc<State>,
     config: Config,
@@ -79,7 +79,7 @@ struct BatchContext {
 /// The work that is left for a message once the observations have it.
 enum Remainder {
     Nothing(NodeResponse),
-    /// A heartbeat whose node has to be registered, or needs a promise for its singletons.
+    /// A heartbeat whose node must be registered, or needs a fencing lease for its singletons.
     Agreement(Box<HeartbeatReply>, Option<Box<Command>>),
     Sample(Box<NodeSample>),
 }
@@ -122,7 +122,7 @@ impl BatchContext {
         if registration.is_some() || state.has_singletons(node.as_str()) {
             return Ok(Remainder::Agreement(reply, registration.map(Box::new)));
         }
-        // The leases of a small fleet are too short for the detour.
+        // The leases of a small fleet are too short for delegation.
         let is_large = reply.every > config.heartbeat;
         let is_calm = is_known && is_quiet && reply.endpoints.is_empty() && record.is_some_and(|record| !record.lost);
         Ok(Remainder::Nothing(match self.session {
@@ -161,7 +161,7 @@ async fn complete(app: &App, node: &Name, remainder: Remainder) -> Result<NodeRe
     if app.group.state().await.has_singletons(node.as_str()) {
         LeaseTerms { every: reply.every, lease: reply.lease, fence: reply.fence } = app.leader_state.promise(node).await?;
     }
-    // A promise counts only for the generation that is the newest after it.
+    // A fencing lease is valid only with the generation that is newest after it was granted.
     reply.generation =
         app.group.state().await.nodes.get(node).map_or(GenerationNumber::NONE, |record| record.generation);
     Ok(NodeResponse::Accepted(reply))

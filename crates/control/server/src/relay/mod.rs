@@ -1,9 +1,9 @@
-//! A server's part between its agents and the leader.
+//! The relay between a server's agents and the leader.
 //!
-//! An agent keeps one connection to any server. That server answers what it can by itself: plans from its copy of the state,
-//! endpoints from its copy of the leader's table (`endpoints`), and in a large fleet the heartbeats that bring no news (`delegated`).
-//! The rest goes to the leader in batches (`queue`), which `leader` answers. The leader's own agents take the same way.
-//! In a small fleet, followers send their agents to the leader (`http::heartbeats`), which answers confirmations at once if it can.
+//! An agent keeps one connection to any server. That server serves what it can locally: node configs from its copy of the state, endpoints
+//! from its copy of the leader's table (`endpoints`), and in a large fleet keepalives (`delegated`). The rest goes to the leader in batches
+//! (`queue`), which `leader` handles. The leader's own agents take the same path. In a small fleet, followers redirect their agents to the
+//! leader (`http::heartbeats`), which handles keepalives immediately if it can.
 
 mod endpoints;
 mod leader;
@@ -35,17 +35,17 @@ use crate::http::{ApiError, App};
 /// The requests of this server's agents that wait for the leader or for a change.
 #[derive(Default)]
 pub(crate) struct Relay {
-    /// The confirmations of reports. They have batches of their own, so that leases never wait behind registrations.
+    /// The keepalives. They are batched separately, so that lease renewals never wait behind registrations.
     leases: MessageQueue,
     /// The reports and the samples.
     reports: MessageQueue,
     delegated: Mutex<DelegatedNodes>,
-    /// The requests for plans, by node.
+    /// The long polls for node configs, by node.
     pub(crate) plans: Waiters<Name, State>,
     pub(crate) endpoints: EndpointFeed,
 }
 
-/// The time between two batches while this server vouches for nodes.
+/// The batch interval while this server has delegated nodes.
 const LIVENESS_INTERVAL: Duration = Duration::from_millis(100);
 /// The pause after a batch with at least `BUSY_BATCH_SIZE` messages, in which the next one gathers. Each batch has a fixed cost.
 const BATCH_DELAY: Duration = Duration::from_millis(40);
@@ -54,7 +54,7 @@ const BUSY_BATCH_SIZE: usize = 6;
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 impl Relay {
-    /// Starts the tasks. The batches go to the leader by `http`. Work that grows with the fleet runs with the crowd.
+    /// Starts the tasks. Batches go to the leader through `http`. Work that scales with the fleet runs on the bulk runtime.
     pub(crate) fn start(app: &Arc<App>, http: Http, tasks: &mut JoinSet<()>, runtimes: &Runtimes) {
         tasks.spawn_on(forward_leases(Arc::clone(app), http.clone()), &runtimes.control);
         tasks.spawn_on(forward_reports(Arc::clone(app), http), &runtimes.control);
@@ -72,7 +72,7 @@ impl Relay {
     ) -> Result<NodeResponse, ApiError> {
         let queue = if matches!(message, NodeMessage::Alive(_)) { &self.leases } else { &self.reports };
         let response = queue.push(node, message, bytes)?;
-        // An agent without a response takes its server for dead and connects to another one, which only adds to the load.
+        // An agent that gets no response fails over to another server, which only adds to the load.
         let response = match max_wait(app).await {
             Some(longest) => timeout(longest, response).await.map_err(|_| match *app.group.leader().borrow() {
                 Leader::Unknown => ApiError::leaderless(&app.peer_reports.unreachable()),
@@ -86,7 +86,7 @@ impl Relay {
         }
     }
 
-    /// Answers a heartbeat without the leader, if this server vouches for the node and nothing has changed.
+    /// Handles a keepalive locally, if the node is delegated to this server and nothing has changed.
     pub(crate) async fn local_reply(&self, app: &App, node: &Name, alive: &Alive) -> Option<HeartbeatReply> {
         let state = app.group.state().await;
         let record = state.nodes.get(node).filter(|record| record.started == alive.started && !record.lost)?;
@@ -120,7 +120,7 @@ async fn forward_leases(app: Arc<App>, http: Http) {
         if delegated.lock().is_empty() {
             leases.filled().await;
         } else {
-            // A batch without messages is due too, because it renews the leases of the vouched nodes.
+            // An empty batch is sent too, because it renews the leases of the delegated nodes.
             let _ = timeout(LIVENESS_INTERVAL, leases.filled()).await;
         }
         let leader = app.group.leader().borrow().clone();
@@ -174,7 +174,7 @@ async fn finish(
     }
 }
 
-/// Has the leader answer a batch. If that is this server, the messages are taken out of the batch.
+/// Sends a batch to the leader. If that is this server, the messages are moved out of the batch.
 async fn send(app: &Arc<App>, http: &Http, leader: &Leader, batch: &mut RelayBatch) -> Result<RelayResponse, ApiError> {
     let mut leaders = app.group.leader();
     let answer = async {
@@ -197,7 +197,7 @@ async fn send(app: &Arc<App>, http: &Http, leader: &Leader, batch: &mut RelayBat
     }
 }
 
-/// Wakes the requests whose plans have changed.
+/// Wakes the long polls whose node configs have changed.
 async fn announce_plans(app: Arc<App>) {
     let mut changes = app.group.changes();
     let mut nodes = Default::default();

@@ -59,7 +59,7 @@ impl MessageQueue {
     /// The most messages of one node, and the most bytes of all.
     const MAX_PER_NODE: usize = 4;
     const MAX_BYTES: usize = 128 << 20;
-    /// The wait of the oldest message from which new ones are refused. Agents would give up before the response came.
+    /// The queueing delay above which new messages are shed. Agents would time out before the response came.
     const MAX_WAIT: Duration = Duration::from_secs(1);
     /// The most messages of a batch, and its size in bytes. A larger message goes alone.
     const BATCH: (usize, usize) = (1_024, 1 << 20);

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-/// Requests that wait until a value of type `T` has news for them. A key of type `K` names the part that each waits for.
+/// Long polls that wait for a change in a value of type `T`. A key of type `K` identifies the part that each one watches.
 ///
 /// One task checks them after a change. Waking tens of thousands of tasks to check for themselves would cost far more.
 pub(crate) struct Waiters<K, T>(Mutex<WaiterList<K, T>>);
@@ -15,7 +15,7 @@ struct WaiterList<K, T> {
 
 type Condition<T> = Box<dyn Fn(&T) -> bool + Send>;
 
-/// A place in the list. Dropping it gives the place up.
+/// A registered waiter, removed on drop.
 pub(crate) struct Waiter<'a, K: Ord, T> {
     list: &'a Waiters<K, T>,
     id: (K, u64),
@@ -39,7 +39,7 @@ impl<K: Ord + Clone, T> Waiters<K, T> {
         Waiter { list: self, id, woken }
     }
 
-    /// Wakes the waiters of `key` for which `value` has news, and returns their number.
+    /// Wakes the waiters of `key` for which `value` has changed, and returns their number.
     pub(super) fn wake(&self, key: &K, value: &T) -> usize {
         let own = (key.clone(), 0)..=(key.clone(), u64::MAX);
         let due: Vec<_> = self.0.lock().all.extract_if(own, |_, (has_changed, _)| has_changed(value)).collect();
@@ -48,7 +48,7 @@ impl<K: Ord + Clone, T> Waiters<K, T> {
 }
 
 impl<K: Ord, T> Waiter<'_, K, T> {
-    /// Waits for the news.
+    /// Waits for the change.
     pub(crate) async fn woken(&mut self) {
         let _ = (&mut self.woken).await;
     }

@@ -1,4 +1,4 @@
-//! A server's access to the sealed secrets of the cluster, and the leader's care for the cluster key.
+//! A server's access to the encrypted secrets, and the leader's distribution and rotation of the cluster key.
 //!
 //! Only new values, keys and grants need random numbers. They are made here and proposed as commands, and never drawn
 //! while a command is applied.

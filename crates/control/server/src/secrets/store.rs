@@ -28,7 +28,7 @@ pub(crate) struct SecretStore {
 enum KeyTask {
     /// Grant the key to this server.
     Grant(String),
-    /// Replace the key, because a server that has it is gone, or has another private key now.
+    /// Rotate the key, because a server that has it was removed or has a new private key.
     Change,
 }
 

@@ -41,12 +41,12 @@ struct Batch {
 const BATCH: u64 = 256 << 10;
 
 impl AuditFeed {
-    /// The shortest and the longest pause before a failed batch is sent again.
+    /// The minimum and maximum backoff for retrying a failed batch.
     const BACKOFF: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
 
     /// Creates a feed from the audit file `file` to `sink`.
     pub(crate) fn new(file: PathBuf, sink: AuditSink) -> Self {
-        // Each sink has its own mark file. It is named after a hash, because a sink's URL may contain a password.
+        // Each sink has its own position file. It is named after a hash, because a sink's URL may contain a password.
         let id = match &sink {
             AuditSink::Syslog(_) => sink.to_string(),
             AuditSink::Http { url, .. } => url.clone(),
@@ -96,7 +96,7 @@ impl AuditFeed {
         let text = serde_json::to_vec(&end).map_err(io::Error::from)?;
         let position_file = self.position_file.clone();
         let written = tokio::task::spawn_blocking(move || write_private(&position_file, &text)).await;
-        // If the mark is lost, the entries are sent once more.
+        // If the position is lost, the entries are sent again.
         if let Err(error) = written.map_err(std::io::Error::other).flatten() {
             tracing::warn!(%error, "cannot write {}", self.position_file.display());
         }
@@ -148,7 +148,7 @@ fn whole_lines(file: &mut File, offset: u64) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-/// Returns true if the last entry before the mark's offset has the mark's number. Otherwise the file was replaced or truncated.
+/// Returns true if the last entry before the position's offset has the position's number. Otherwise the file was rotated or truncated.
 fn follows(file: &mut File, position: FeedPosition) -> io::Result<bool> {
     if file.metadata()?.len() < position.offset {
         return Ok(false);

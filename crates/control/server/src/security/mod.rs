@@ -118,9 +118,8 @@ pub enum SecurityError {
     },
 }
 
-/// Follows the state's trust settings for this server: sends changes of the trusted CAs to `mark`, for the
-/// keeper of its identity, and updates the policy of `keyring`, so that it connects only to servers whose keys the
-/// state has. Returns when the group has ended.
+/// Syncs this server with the state's trust settings: sends CA changes to `mark` for the certificate renewer, and updates the policy of
+/// `keyring`, so that it connects only to servers with pinned keys. Returns when Raft shuts down.
 #[tracing::instrument(name = "trust_sync", skip_all)]
 pub(crate) async fn sync_trust(group: Arc<Group>, keyring: Keyring, mark: watch::Sender<Option<TrustRevisions>>) {
     let mut changes = group.changes();

@@ -5,7 +5,7 @@ use icefield_client::Client;
 use icefield_pki::Identity;
 use icefield_raft::Group;
 
-/// Shows this server's certificate to the leader until the state has its key. `client` authenticates as `identity`.
+/// Presents this server's certificate to the leader until its key is pinned in the state. `client` authenticates as `identity`.
 ///
 /// The state lacks the key after a restore. Nodes need nothing like this, because every heartbeat shows their certificate.
 #[tracing::instrument(name = "key_pinning", skip_all)]

@@ -1,4 +1,4 @@
-//! Consistency: answers are true, no request is done twice, and no outdated plan is applied.
+//! Consistency: reads are linearizable, writes are idempotent, and no outdated plan is applied.
 
 use std::time::{Duration, Instant};
 

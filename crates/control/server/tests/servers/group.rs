@@ -1,4 +1,4 @@
-//! Groups of servers: they agree, survive the loss of each other, and forget nothing.
+//! Raft groups: consensus, failover and durability.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

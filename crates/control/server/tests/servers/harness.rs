@@ -1,4 +1,4 @@
-//! Servers in this process, each with its own runtime, so that one can be killed and the others notice only its silence.
+//! In-process servers, each with its own runtime, so that one can be killed without notifying the others.
 
 use std::future::Future;
 use std::net::SocketAddr;

@@ -9,7 +9,7 @@ use icefield_spec::Name;
 
 use crate::harness::{Group, heartbeat, request, send_with, two_replicas_placed, wait_until};
 
-/// Sends a report, and returns its confirmation and a stream that is open.
+/// Sends a report, and returns its keepalive and an open stream.
 async fn streaming(client: &Client, node: &Name, report: &Heartbeat) -> (Alive, HeartbeatStream) {
     let alive = Alive::new(report.started, report.number);
     let started = Instant::now();

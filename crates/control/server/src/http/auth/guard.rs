@@ -22,8 +22,8 @@ use crate::http::headers::{FORWARDED, PEER};
 use crate::http::peer::dispatch::dispatch;
 use crate::http::reading::is_stale;
 
-/// Handles every request first. It refuses a request without any credentials before its body takes up memory, unless
-/// anybody may make it. Every response says which trust bundle the cluster has.
+/// The entry point of every API request. Unless the operation is public, a request without credentials is rejected before its body is
+/// buffered. Every response carries the trust bundle's revision.
 ///
 /// From here, a request goes to [`dispatch`], which finds the leader, and there to [`guard`], which checks the
 /// permission.
@@ -51,15 +51,15 @@ pub(crate) async fn front(app: Arc<App>, route: &Route, request: Request) -> Res
     response
 }
 
-/// Passes a request to its handler only if its sender has the permission.
+/// Authorizes a request and passes it to its handler.
 pub(crate) async fn guard(app: &Arc<App>, route: &Route, request: Request) -> Response {
     let operation = route.operation;
     let (mut parts, body) = request.into_parts();
     match admit(app, operation, &parts).await {
         Ok(sender) => {
             let long_request = LongRequest::new(app, operation, &parts, &sender);
-            // Some changes are only refused later, because the permission depends on their content. Those refusals are
-            // logged too, also where a plan meets them first.
+            // Some writes are denied only later, because authorization depends on their content. Those denials are audited too, even when a
+            // plan hits them first.
             let is_audited =
                 operation.is_write || matches!(operation.kind, RequestKind::Session | RequestKind::Compute);
             let is_user = matches!(sender.caller, Caller::User { .. });
@@ -112,7 +112,7 @@ async fn admit(app: &Arc<App>, operation: &'static Operation, parts: &Parts) -> 
     if (verdict.is_err() || confirms) && !state.trust.is_empty() {
         match app.state().await {
             Ok(state) => verdict = authorize(app, &state, operation, parts),
-            // A request that accepts this server's own state is also judged by that state.
+            // A stale read is also authorized against the local state.
             Err(_) if is_stale(operation, parts) => {}
             Err(failure) => return Err(failure),
         }
@@ -127,7 +127,7 @@ async fn admit(app: &Arc<App>, operation: &'static Operation, parts: &Parts) -> 
     })
 }
 
-/// Identifies the sender of a request, and checks its permission.
+/// Authenticates and authorizes a request.
 fn authorize(app: &App, state: &Agreed, operation: &Operation, parts: &Parts) -> Result<Sender, Box<(Denied, Author)>> {
     let now = app.clock.now();
     let path = parts.uri.path();
@@ -156,7 +156,7 @@ fn who(caller: &Caller, presented: &Credentials) -> String {
     }
 }
 
-/// Writes a refusal into the audit log, unless there have been too many lately.
+/// Records a denial in the audit log, subject to a rate limit.
 pub(crate) fn audit_denial(app: &Arc<App>, rejection: &AuditedDenial, author: Author) {
     // Invalid input has its own budget, or it could hide the same caller's attempts at what is forbidden.
     let (message, budget) = match rejection {

@@ -18,7 +18,7 @@ use crate::http::app::App;
 use crate::http::error::ApiError;
 use crate::http::reading::is_stale;
 
-/// The sender of a request that takes long to answer: a log that is followed, or a watch.
+/// Reauthorizes a long-running request: a log stream or a watch.
 ///
 /// The sender may lose the permission before the response ends, when its token expires or is revoked, or its machine is
 /// removed. Senders with a token are checked again every few seconds. Agents wait by the thousand, but for a minute at
@@ -29,8 +29,7 @@ pub(crate) struct LongRequest {
     token: Option<String>,
     operation: &'static Operation,
     node: Option<String>,
-    /// True if the request accepts a response that may be out of date, so that this server may answer while it is cut
-    /// off from the others.
+    /// True for a stale read, which this server may serve even while partitioned.
     stale: bool,
     is_stream: bool,
 }
@@ -38,8 +37,8 @@ pub(crate) struct LongRequest {
 impl LongRequest {
     /// The interval between two checks of the sender's permission.
     const POLL_INTERVAL: Duration = Duration::from_secs(2);
-    /// The number of successive checks without contact to a leader, or to a majority if this server leads, after which
-    /// this server no longer knows who has the permission.
+    /// The number of consecutive checks without contact to a leader (or, as the leader, to a quorum) after which this server can no longer
+    /// tell who is authorized.
     const MAX_CHECKS_WITHOUT_QUORUM: u32 = 5;
 
     /// Creates the value for a request that `sender` may make. Returns `None` if the request is answered at once.

@@ -7,8 +7,8 @@ use icefield_cluster::{Command, State};
 use super::sender::Sender;
 use crate::http::app::App;
 
-/// Records the key of a machine that has just been let in, if the state does not have the key yet. That happens once
-/// for a machine that joined before the cluster was restored.
+/// Pins the key of a machine that has just authenticated, if the state does not have it yet. That happens once for a machine that joined
+/// before the cluster was restored.
 pub(crate) fn record_key(app: &Arc<App>, state: &State, sender: &Sender) {
     let Credentials::Certificate { identity, key, .. } = &sender.presented else { return };
     // Machines that were replaced can still call the operations that are open to everyone. Their keys must not be

@@ -10,8 +10,8 @@ use crate::http::error::ApiError;
 use crate::http::limits::{RESPONSE_MEMORY, MIN_RESPONSE_CHARGE, RESPONSE_MEMORY_PER_CLIENT, RequestLimit, body_limit, request_limit};
 use crate::http::response::{ChargedBody, Streaming};
 
-/// Decides which requests are let in. It limits the number of requests of each kind, the memory for their bodies, and
-/// the memory for responses that wait for their clients. Each requester gets only a share of these.
+/// Admission control. It limits the concurrent requests of each kind, the memory for request bodies, and the memory for unread responses.
+/// Each requester gets only a share of these.
 #[derive(Debug)]
 pub(crate) struct Admission {
     kinds: [Shares; RequestKind::ALL.len()],
@@ -27,13 +27,13 @@ pub(crate) struct Admission {
 pub(crate) enum BodyBudget {
     /// The reports of agents.
     Agents,
-    /// The bodies of other senders that the cluster knows.
+    /// The bodies of other authenticated senders.
     Known,
-    /// The bodies of unknown senders.
+    /// The bodies of unauthenticated senders.
     Unauthenticated,
 }
 
-/// The place and the memory that a request holds until it is answered.
+/// The slot and the memory that a request holds while in flight.
 #[derive(Debug)]
 pub(crate) struct Admitted {
     place: Share,
@@ -98,16 +98,15 @@ impl Admission {
         BodyMemory { held: None, budget, requester: Arc::clone(requester), bodies: &self.bodies[budget as usize] }
     }
 
-    /// Lets in a request whose whole body has arrived, or refuses it at once.
+    /// Admits a request whose whole body has arrived, or rejects it immediately.
     pub(crate) fn admit(&self, kind: RequestKind, body: BodyMemory<'_>) -> Result<Admitted, ApiError> {
         let BodyMemory { held, requester, .. } = body;
         let place = self.kinds[kind as usize].take(&requester, 1).map_err(|why| too_many(kind, why))?;
         Ok(Admitted { place, requester, _body: held })
     }
 
-    /// Charges the requester for a response until it has received all of it or has disconnected. The place and the
-    /// memory of the request itself are given back. Only a response that is still being made while it is sent keeps its
-    /// place.
+    /// Charges the requester for a response until it is fully received or the client disconnects. The request's own slot and memory are
+    /// released; only a streaming response keeps its slot.
     pub(crate) fn charge_until_sent(&self, admitted: Admitted, kind: RequestKind, mut response: Response) -> Response {
         let on_its_way = response.extensions_mut().remove::<Streaming>().is_some()
             || matches!(kind, RequestKind::Stream | RequestKind::Session);
@@ -206,7 +205,7 @@ mod tests {
         }
         untaken.truncate(10);
         assert!(ask(RequestKind::Read, &vera, 1).is_ok());
-        // A log has no end, and holds its place until its reader has gone.
+        // A log stream holds its slot until its reader disconnects.
         let logs: Vec<_> = std::iter::from_fn(|| ask(RequestKind::Stream, &vera, 1).ok()).collect();
         assert!(logs.len() > 50 && logs.len() < request_limit(RequestKind::Stream).total / 2, "{}", logs.len());
         assert!(ask(RequestKind::Stream, &adam, 1).is_ok());

@@ -1,7 +1,6 @@
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Limits how many requests are computed at once. It is for requests that come from all nodes at the same time and need
-/// CPU time, such as those for their plans after a deploy.
+/// Limits concurrent CPU-bound requests that arrive from all nodes at once, such as those for node configs after a deploy.
 ///
 /// Ready tasks run in the order in which they became ready. Behind thousands of them, Raft's messages would wait for so
 /// long that the other servers elect another leader.
@@ -9,16 +8,15 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 pub(crate) struct ComputeLimit(Semaphore);
 
 impl ComputeLimit {
-    /// The number of requests that have their turn at once. It is enough to keep each thread busy, and others wait for
-    /// little work.
+    /// The number of permits: enough to keep each thread busy, and few enough that other tasks wait little.
     const MAX_CONCURRENT: usize = 4;
 
     pub(crate) fn new() -> Self {
         Self(Semaphore::new(Self::MAX_CONCURRENT))
     }
 
-    /// Runs `work` when it is its turn, and lets other ready tasks run before the turn passes on. `work` cannot wait
-    /// for anything, so a request holds up the others only while it computes.
+    /// Runs `work` under a permit, and yields to other tasks before releasing it. `work` is synchronous, so a request blocks others only
+    /// while it computes.
     pub(crate) async fn run<T>(&self, work: impl FnOnce() -> T) -> T {
         let turn = self.turn().await;
         let done = work();
@@ -26,17 +24,17 @@ impl ComputeLimit {
         done
     }
 
-    /// Waits for a turn.
+    /// Acquires a permit.
     pub(crate) async fn turn(&self) -> ComputePermit<'_> {
         ComputePermit(self.0.acquire().await.expect("the semaphore is never closed"))
     }
 }
 
-/// A request's turn to compute.
+/// A request's permit to compute.
 pub(crate) struct ComputePermit<'a>(SemaphorePermit<'a>);
 
 impl ComputePermit<'_> {
-    /// Lets other ready tasks run, and passes the turn on.
+    /// Yields to other tasks, then releases the permit.
     pub(crate) async fn end(self) {
         tokio::task::yield_now().await;
         drop(self.0);

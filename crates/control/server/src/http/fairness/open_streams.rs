@@ -5,14 +5,14 @@ use icefield_spec::Name;
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::oneshot;
 
-/// The streams of heartbeats that this server goes on answering: at most one for each node.
+/// The open heartbeat streams of this server: at most one per node.
 ///
 /// The limits on requests count a stream only once, however many lines it has. The newest one wins, because the machine of an older one
 /// may have died without closing it.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct OpenStreams(Arc<Mutex<BTreeMap<Name, oneshot::Sender<()>>>>);
 
-/// A node's place among the [`OpenStreams`]. Dropping it frees the place.
+/// A node's slot in [`OpenStreams`], released on drop.
 pub(crate) struct StreamSlot {
     all: OpenStreams,
     node: Name,
@@ -20,7 +20,7 @@ pub(crate) struct StreamSlot {
 }
 
 impl OpenStreams {
-    /// Takes the place of `node`, also from another stream.
+    /// Takes the slot of `node`, displacing any older stream.
     pub(crate) fn take(&self, node: Name) -> StreamSlot {
         let (sender, replaced) = oneshot::channel();
         self.places().insert(node.clone(), sender);
@@ -33,7 +33,7 @@ impl OpenStreams {
 }
 
 impl StreamSlot {
-    /// Returns when another stream has taken the place.
+    /// Returns when a newer stream has taken the slot.
     pub(crate) async fn lost(mut self) {
         let _ = (&mut self.replaced).await;
     }

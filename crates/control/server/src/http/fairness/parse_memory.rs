@@ -17,7 +17,7 @@ use crate::http::error::ApiError;
 /// [`MAX_KIB`] together.
 #[derive(Debug)]
 pub(crate) struct ParseMemory {
-    /// The memory for agents' reports. It is separate, so that no spec keeps a node from being heard.
+    /// The memory for agent reports. It is separate, so that large specs cannot starve heartbeats.
     reports: Arc<Semaphore>,
     others: Arc<Semaphore>,
 }

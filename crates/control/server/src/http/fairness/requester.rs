@@ -19,7 +19,7 @@ pub(crate) enum Requester {
     Trusted,
     /// A node.
     Node(Name),
-    /// A person or program with a user token.
+    /// A client with a user token.
     User(Name),
     /// Anyone else, by the address that [`network`] returns.
     Unauthenticated(IpAddr),
@@ -38,12 +38,12 @@ impl Requester {
         }
     }
 
-    /// True if the cluster knows the client.
+    /// True if the client is authenticated.
     pub(crate) fn is_known(&self) -> bool {
         !matches!(self, Self::Unauthenticated(_))
     }
 
-    /// Moves the connection of a request out of those of strangers, if the request has proven who sends it.
+    /// Promotes the connection to an authenticated slot, if the request has authenticated its sender.
     pub(crate) fn claim_slot(&self, extensions: &Extensions) -> Result<(), ApiError> {
         let Some(slot) = extensions.get::<Arc<ConnectionSlot>>() else { return Ok(()) };
         let kept = match self {

@@ -5,12 +5,11 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::requester::Requester;
 
-/// A number of places or of bytes that requesters share.
+/// A budget of slots or bytes that requesters share fairly.
 ///
-/// Each requester may hold a fixed part of what is still free. So a single one can use much of a server that is
-/// otherwise idle, and one that takes all it can get leaves most of the rest to the next one. These are the dynamic
-/// thresholds of Choudhury and Hahne ("Dynamic queue length thresholds for shared-memory packet switches", 1998).
-/// Strangers get less, and all of them together get at most half.
+/// Each requester may hold a fixed fraction of what is still free. So a single one can use much of an idle server, while a greedy one
+/// leaves most of the rest to the next. These are the dynamic thresholds of Choudhury and Hahne ("Dynamic queue length thresholds for
+/// shared-memory packet switches", 1998). Unauthenticated clients get less, and at most half in total.
 #[derive(Debug)]
 pub(crate) struct Shares {
     total: usize,
@@ -40,7 +39,7 @@ pub(crate) struct Share {
 /// The reason why a requester gets no share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum NoShare {
-    /// Everything is taken.
+    /// The budget is exhausted.
     Full,
     /// The requester itself already holds this much, and may not have more.
     OwnLimit(usize),
@@ -154,7 +153,7 @@ mod tests {
         Arc::new(Requester::User(icefield_spec::Name::new(&format!("u{number}")).unwrap()))
     }
 
-    /// Takes places until there are no more for this requester.
+    /// Takes slots until this requester gets no more.
     fn take_all(shares: &Shares, requester: &Arc<Requester>) -> Vec<Share> {
         std::iter::from_fn(|| shares.take(requester, 1).ok()).collect()
     }

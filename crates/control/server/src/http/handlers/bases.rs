@@ -24,7 +24,7 @@ pub(crate) async fn history(
     Ok(read.respond(BaseHistory { stale: read.stale, ..history }))
 }
 
-/// Pauses, resumes, confirms, undoes or retries the rollout of a base.
+/// Pauses, resumes, promotes, undoes or retries the rollout of a base.
 pub(crate) async fn control(
     State(app): State<Arc<App>>,
     Path(base): Path<String>,

@@ -1,4 +1,4 @@
-//! The cluster's cache of Nix closures. Nodes trust whatever is published here, so publishing is what signing is elsewhere.
+//! The cluster's Nix binary cache. Nodes trust whatever is published here, so publishing is equivalent to signing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,7 +34,7 @@ pub(crate) async fn publish(
 ) -> Result<Json<ClosureProgress>, ApiError> {
     let state = app.state().await?;
     let tenants = sender.caller.namespaces();
-    // Anybody could claim the input-addressed path of glibc. A git endpoint passes on only what is named by its contents.
+    // Anybody could claim the input-addressed path of glibc. A git endpoint forwards only content-addressed paths.
     if !tenants.is_empty() && !is_server(&app, &state, &sender.presented) {
         let message = "a namespace-scoped token cannot upload to the cluster's Nix cache; deploy with `git push`";
         return Err(ApiError::new(ErrorCode::Forbidden, message));

@@ -13,7 +13,7 @@ use crate::http::app::{App, name};
 use crate::http::error::ApiError;
 use crate::http::watch;
 
-/// The time for which a lineup is reused: many nodes ask for the same closure at the same time.
+/// The TTL of a cached distribution order: many nodes request the same closure at the same time.
 const CACHE_TTL: Millis = Millis::new(1_000);
 /// The length of the hash at the beginning of a store path's name.
 const HASH: usize = 32;

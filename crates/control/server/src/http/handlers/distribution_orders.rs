@@ -5,7 +5,7 @@ use icefield_api::StateVersion;
 use icefield_cluster::view::ClosureDistribution;
 use icefield_spec::Timestamp;
 
-/// The lineups that were made lately, by the hash at the beginning of the closure's path in the store.
+/// The cached distribution orders, by the closure's store path hash.
 pub(crate) type DistributionOrders = HashMap<String, DistributionOrder>;
 
 /// The order in which nodes get a closure from each other, as it was at one time.

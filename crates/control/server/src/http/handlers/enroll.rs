@@ -116,8 +116,8 @@ pub(crate) async fn renew(
         if !app.renewal_limits.lock().take(&identity, now) {
             return Err(ApiError::new(ErrorCode::Overloaded, format!("{identity} exceeded the rate limit for certificate renewals")));
         }
-        // Renewals of servers are written into the audit log. There are few of them, and a false server could do the
-        // most harm. The renewals of thousands of nodes would push everything else out of the log.
+        // Server renewals are audited: they are rare, and a rogue server could do the most harm. The renewals of thousands of nodes would
+        // flood the audit log.
         let author = (renewal.is_some() && matches!(identity, Identity::Server(_))).then_some(sender.author);
         let step = TrustStep::Report { identity, authority, bundle: has, key, renewal };
         let proposal = Proposal { command: Command::Trust { at: now, step }, request: None, author, clock_error: None };

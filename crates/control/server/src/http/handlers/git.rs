@@ -1,4 +1,4 @@
-//! The operations of the git endpoints: users, the host key, repositories and followed branches.
+//! The operations of the git endpoints: users, the host key, repositories and GitOps sources.
 
 use std::io::Read as _;
 use std::sync::Arc;
@@ -112,7 +112,7 @@ fn found(state: &Agreed, name: &RepositoryName) -> Repository {
     state.repositories.get(name).map(|repository| Repository::clone(repository)).unwrap_or_default()
 }
 
-/// Returns the followed branches: all for a server, and those of their namespaces for users.
+/// Returns the GitOps sources: all for a server, and those of their namespaces for users.
 pub(crate) async fn sources(State(app): State<Arc<App>>, sender: Sender) -> Result<Json<GitopsSources>, ApiError> {
     Ok(Json(visible_sources(&app, &*app.state().await?, &sender)))
 }
@@ -129,7 +129,7 @@ fn visible_sources(app: &App, state: &Agreed, sender: &Sender) -> GitopsSources 
     }
 }
 
-/// Begins, changes or ends the following of a branch.
+/// Creates, updates or removes a GitOps source.
 pub(crate) async fn set_gitops_source(
     State(app): State<Arc<App>>,
     sender: Sender,
@@ -168,7 +168,7 @@ fn check_source(source: &GitopsSource) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Takes a step of a followed branch's round.
+/// Executes a step of a GitOps sync.
 pub(crate) async fn step_sync(
     State(app): State<Arc<App>>,
     body: JsonBody<SyncStep>,
@@ -179,7 +179,7 @@ pub(crate) async fn step_sync(
     let mut response = SyncResponse { status: None, credentials: None };
     let mut notes = Vec::new();
     match &mut step {
-        // Strangers call webhooks, so only a call that changes something may reach the log.
+        // Webhooks are unauthenticated, so only a call that changes something may reach the Raft log.
         SyncStep::Wake { hook } => match before.gitops_sources.iter().find(|status| status.source.hook == *hook) {
             None => return Err(ApiError::not_found("webhook not found")),
             Some(status) if status.due <= at => return Ok(Json(response)),
@@ -204,7 +204,7 @@ pub(crate) async fn step_sync(
     Ok(Json(response))
 }
 
-/// Opens the secret with the login for a followed repository; `None` if it needs none, or the secret is missing.
+/// Decrypts the credentials of a GitOps source; `None` if it needs none, or the secret is missing.
 fn credentials(app: &App, state: &Agreed, status: &GitopsStatus) -> Result<Option<SecretValue>, ApiError> {
     let Some(name) = status.source.credentials.clone().filter(|name| !is_reserved_secret(name)) else {
         return Ok(None);
@@ -217,7 +217,7 @@ fn credentials(app: &App, state: &Agreed, status: &GitopsStatus) -> Result<Optio
     key.open(&id.to_string(), &version.sealed).map(Some).map_err(failure)
 }
 
-/// Returns the event for a round whose outcome is new.
+/// Returns the event for a sync whose outcome has changed.
 fn sync_event(status: &GitopsStatus, report: &SyncReport) -> Option<(EventKind, String, String)> {
     let is_same = |last: &SyncReport| {
         let was = if last.outcome == SyncOutcome::Healed { SyncOutcome::InSync } else { last.outcome };

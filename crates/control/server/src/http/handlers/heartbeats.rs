@@ -1,4 +1,4 @@
-//! The heartbeats of agents: full reports, and confirmations of the last one, singly or in a stream.
+//! Agent heartbeats: full reports, and keepalives sent singly or in a stream.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -26,8 +26,8 @@ use crate::http::error::ApiError;
 use crate::http::peer::duplex::RequestLines;
 use crate::relay::leader_reply;
 
-/// The most nodes of a fleet whose agents are sent to the leader. Followers get too few heartbeats from so few to fill batches, so
-/// their detour only doubles the work.
+/// The largest fleet whose agents are redirected to the leader. With so few nodes, followers cannot fill batches, so relaying only doubles
+/// the work.
 const FEW_NODES: usize = 500;
 
 /// Processes an agent's report.
@@ -46,7 +46,7 @@ pub(crate) async fn report(
     Ok(Json(complete(&app, reply).await))
 }
 
-/// Records that an agent's last report is still true.
+/// Handles a keepalive.
 pub(crate) async fn alive(
     State(app): State<Arc<App>>,
     Path(node): Path<String>,
@@ -57,10 +57,10 @@ pub(crate) async fn alive(
     keepalive(&app, &node, body.parse().await?, bytes).await.map(Json)
 }
 
-/// Does the same for each line of the body, and answers each with a line. It ends the node's earlier stream.
+/// Handles a stream of keepalives, one per line, and closes the node's previous stream.
 ///
-/// The response simply ends where there is more to say. The agent then repeats its heartbeat as a request of its own, which has the
-/// errors and the limits of all others.
+/// The stream simply closes when a reply needs more than a line. The agent then resends its heartbeat as a normal request, with the usual
+/// errors and limits.
 pub(crate) async fn stream(
     State(app): State<Arc<App>>,
     Path(node): Path<String>,
@@ -130,7 +130,7 @@ impl StreamedHeartbeats {
     }
 }
 
-/// Answers a confirmation of `bytes` bytes.
+/// Handles a keepalive of `bytes` bytes.
 async fn keepalive(app: &App, node: &Name, alive: Alive, bytes: usize) -> Result<HeartbeatReply, ApiError> {
     let reply = if let Some(reply) = app.relay.local_reply(app, node, &alive).await {
         reply
@@ -160,7 +160,7 @@ async fn complete(app: &App, reply: HeartbeatReply) -> HeartbeatReply {
     HeartbeatReply { time: Some(app.clock.reading()), leader, ..reply }
 }
 
-/// Answers the messages that another server passes on.
+/// Handles a batch of agent messages forwarded by another server.
 pub(crate) async fn relay(
     State(app): State<Arc<App>>,
     body: JsonBody<RelayBatch>,

@@ -5,7 +5,7 @@ use icefield_raft::Group;
 use icefield_spec::Name;
 use parking_lot::{Mutex, MutexGuard};
 
-/// The names of pools that machines are joining under at the moment.
+/// The node names reserved for pool machines that are currently joining.
 ///
 /// The state alone makes sure that no name is given twice. Without reservations, though, a thousand machines that boot together
 /// would all try the same name, and only one of them would get it.

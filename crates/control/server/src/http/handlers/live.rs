@@ -29,9 +29,9 @@ use crate::http::error::ApiError;
 use crate::http::names::readable;
 use crate::monitoring::Latest;
 
-/// The interval at which changes are looked for.
+/// The interval for polling changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The longest silence of a stream. A browser that hears nothing for longer connects again.
+/// The maximum idle time of a stream. A browser reconnects if it receives nothing for longer.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The newest view, which all viewers share. It is made only while somebody watches.
@@ -42,7 +42,7 @@ struct CachedView {
     view: Arc<LiveUpdate>,
     /// The index of the status and the step that it was made from.
     from: (u64, Arc<Latest>),
-    /// The time until which it is not made again, whatever changes.
+    /// The time until which it is not recomputed, even after changes.
     until: Instant,
 }
 
@@ -141,7 +141,7 @@ fn changed<K: Ord + Clone, V: PartialEq + Clone>(
     gone.chain(new).collect()
 }
 
-/// Returns the server-sent event that leads from one view to the next.
+/// Returns the server-sent event with the delta between two views.
 fn event(scope: Scope<'_>, before: Option<&LiveUpdate>, after: &LiveUpdate) -> String {
     const MAX_CONDITIONS: usize = 100;
     let mut services =
@@ -164,7 +164,7 @@ fn event(scope: Scope<'_>, before: Option<&LiveUpdate>, after: &LiveUpdate) -> S
     format!("data: {}\n\n", serde_json::to_string(&update).unwrap_or_default())
 }
 
-/// Follows the cluster until this server no longer leads. Nothing is queued: a viewer that is slow gets larger steps.
+/// Streams cluster changes until this server loses leadership. Nothing is queued: a slow viewer gets coalesced updates.
 pub(crate) async fn follow(State(app): State<Arc<App>>, sender: Sender) -> Result<Response, ApiError> {
     app.state().await?;
     let events = unfold(None, move |sent: Option<Arc<LiveUpdate>>| {
@@ -183,7 +183,7 @@ pub(crate) async fn follow(State(app): State<Arc<App>>, sender: Sender) -> Resul
                     .ok();
                 }
                 if start.elapsed() > KEEPALIVE_INTERVAL {
-                    // A leader that is cut off would go on showing a cluster that it no longer knows.
+                    // A partitioned leader would keep showing stale data.
                     tokio::time::timeout(KEEPALIVE_INTERVAL, app.state()).await.ok()?.ok()?;
                     return Some((Ok(":\n\n".into()), sent));
                 }
@@ -195,7 +195,7 @@ pub(crate) async fn follow(State(app): State<Arc<App>>, sender: Sender) -> Resul
     Ok(([(CONTENT_TYPE, "text/event-stream"), (CACHE_CONTROL, "no-store")], Body::from_stream(events)).into_response())
 }
 
-/// Returns the status of one service, with the programs of its revisions.
+/// Returns the status of one service, with the unit of each revision.
 pub(crate) async fn service(
     State(app): State<Arc<App>>,
     Path(service): Path<String>,

@@ -213,7 +213,7 @@ fn display_name(claims: &Value) -> &str {
 
 /// A person, or the CI jobs of some role bindings.
 struct Identity {
-    /// Only for readers: people may be able to choose it.
+    /// For display only: users may be able to choose it.
     label: String,
     hash: Revision,
 }

@@ -66,7 +66,7 @@ pub(crate) async fn certificate(
     Ok(Json(ServiceCertificate { schema: SCHEMA, certificate: certificate.map_err(invalid_csr)?, bundle }))
 }
 
-/// Makes events of the calls that a node has not allowed.
+/// Records the calls that a node has denied as events.
 pub(crate) async fn denied(
     State(app): State<Arc<App>>,
     Path(node): Path<String>,

@@ -47,7 +47,7 @@ pub(crate) async fn of_server(State(app): State<Arc<App>>) -> Result<Response, A
         .into_response())
 }
 
-/// Passes text on to a client in pieces.
+/// Streams text to a client in chunks.
 struct ChunkWriter {
     text: String,
     chunks: mpsc::Sender<io::Result<String>>,
@@ -56,7 +56,7 @@ struct ChunkWriter {
 
 impl fmt::Write for ChunkWriter {
     fn write_str(&mut self, text: &str) -> fmt::Result {
-        /// The time after which a client that reads slowly loses its turn.
+        /// The time after which a slow reader loses its scrape permit.
         const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
         self.text.push_str(text);
         if self.text.len() < 60 << 10 {

@@ -123,7 +123,7 @@ pub(crate) async fn plan(
         let number = || async { Ok(offered(&*app.group.state().await, &node)) };
         watch.until(&app, IndexSource::State, number).await?;
     }
-    // The state is read in the turn, so that a queue of requests does not keep old copies of it.
+    // The state is read under the permit, so that queued requests do not keep old copies alive.
     let turn = app.compute_limit.turn().await;
     let read = Read::after_wait(&app, watch.stale).await;
     let mut generation = read

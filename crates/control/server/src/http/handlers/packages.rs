@@ -135,7 +135,7 @@ struct InfoQuery {
     _stale: bool,
 }
 
-/// Returns the description of a package in the format of Nix caches.
+/// Returns the narinfo of a package.
 pub(crate) async fn info(
     State(app): State<Arc<App>>,
     Path(file): Path<String>,
@@ -152,7 +152,7 @@ pub(crate) async fn info(
     text.map(IntoResponse::into_response).ok_or_else(|| ApiError::not_found("package not found on this server"))
 }
 
-/// Returns the files of a package in the archive format of Nix.
+/// Returns the files of a package as a NAR.
 pub(crate) async fn files(State(app): State<Arc<App>>, Path(file): Path<String>) -> Result<Response, ApiError> {
     let packages = app.packages.packages().clone();
     let nar = blocking(move || packages.nar(&file)).await?.map_err(unreadable)?;
@@ -163,7 +163,7 @@ pub(crate) async fn files(State(app): State<Arc<App>>, Path(file): Path<String>)
     Ok(response)
 }
 
-/// Returns a problem for each service and job whose files only the sender of the spec has.
+/// Returns an error for each service and job whose files have not been uploaded.
 pub(crate) fn unsent(spec: &Spec) -> Problems {
     let services = spec.services.iter().map(|(name, service)| ("services", name, &service.unit.run));
     let jobs = spec.jobs.iter().map(|(name, job)| ("jobs", name, &job.unit.run));

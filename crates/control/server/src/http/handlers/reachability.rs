@@ -1,4 +1,4 @@
-//! The check of an agent's report that another node's machine no longer answers.
+//! Verification of an agent's report that another node is unreachable.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,13 +20,13 @@ use crate::http::error::ApiError;
 pub(crate) const UNREACHABLE_REPORTS: Rate = Rate { burst: 10, refill: Millis::new(1_000) };
 /// The number of other nodes that are asked.
 const WITNESSES: usize = 2;
-/// The bounds of the time that a handshake gets.
+/// The minimum and maximum handshake timeout.
 const WAIT_TIMEOUT: (Millis, Millis) = (Millis::new(150), Millis::new(1_000));
-/// The time that a witness has besides.
+/// The extra time that a witness gets to respond.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
 
-/// Has this server and some other nodes try the reported node. It counts as unreachable if none of them gets a response. So one node
-/// alone, whether it lies or is cut off, cannot have another one evacuated.
+/// Probes the reported node from this server and from some other nodes. It is unreachable only if all probes fail, so a single compromised
+/// or partitioned node cannot get another one evacuated.
 pub(crate) async fn report(
     State(app): State<Arc<App>>,
     Path(watcher): Path<String>,

@@ -28,7 +28,7 @@ pub(crate) async fn history(
     Ok(read.respond(RolloutHistory { stale: read.stale, ..history }))
 }
 
-/// Pauses, resumes, confirms, undoes or retries a rollout.
+/// Pauses, resumes, promotes, undoes or retries a rollout.
 pub(crate) async fn control(
     State(app): State<Arc<App>>,
     Path(service): Path<String>,

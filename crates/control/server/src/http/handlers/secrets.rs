@@ -149,7 +149,7 @@ fn check_certificate(state: &Agreed, id: &SecretId, value: &SecretValue, now: Ti
     })
 }
 
-/// Refuses a value that is no text if a service or job gets the secret as an environment variable.
+/// Rejects a binary value if a service or job uses the secret as an environment variable.
 fn check_users(state: &Agreed, id: &SecretId) -> Result<(), ApiError> {
     let Some(spec) = &state.spec else { return Ok(()) };
     let (at_once, later) = state.takers_of(id);
@@ -211,8 +211,8 @@ pub(crate) fn check_telemetry(state: &icefield_cluster::State, spec: &icefield_s
     }
 }
 
-/// Returns the login for a registry. A deployer could as well give the secret to a service and read it there. All the same, nothing
-/// but such a login leaves here, and only after the request is in the audit log.
+/// Returns the credentials for a registry. A deployer could also read the secret through a service. Even so, only registry credentials are
+/// returned, and only after the request is audited.
 pub(crate) async fn registry_login(
     State(app): State<Arc<App>>,
     sender: Sender,
@@ -268,8 +268,8 @@ pub(crate) async fn of_node(
     Ok(Json(response))
 }
 
-/// Writes into the audit log which secret versions are new to a node that is given them. The node gets them even if
-/// that fails, because its services need them. Then its next read is logged.
+/// Audits the secret versions that a node reads for the first time. The node gets them even if that fails, because its services need them;
+/// its next read is then audited.
 async fn audit_read(app: &App, node: &Name, author: Author, given: &BTreeMap<SecretVersion, (&SecretId, &Version)>) {
     /// The maximum number of secrets that are named in one entry.
     const MAX_NAMED: usize = 20;

@@ -1,4 +1,4 @@
-//! The operations of the history: samples come in, series and indicators go out, and servers exchange blocks.
+//! The metrics history API: ingesting samples, querying series and SLIs, and replicating blocks between servers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
@@ -34,7 +34,7 @@ fn hash(value: impl std::hash::Hash) -> u64 {
     BuildHasherDefault::<DefaultHasher>::default().hash_one(value)
 }
 
-/// Takes the sample of a node, and orders the next one.
+/// Accepts a node's sample, and schedules the next one.
 pub(crate) async fn sample(
     State(app): State<Arc<App>>,
     Path(node): Path<String>,
@@ -49,7 +49,7 @@ pub(crate) async fn sample(
     }
 }
 
-/// Records the sample of a node on the leader, and returns the order for the next one.
+/// Records a node's sample on the leader, and returns when and what to sample next.
 pub(crate) async fn take_sample(app: &App, node: &Name, mut sample: NodeSample) -> SampleResponse {
     let state = app.group.state().await;
     let spec = match state.spec.as_ref() {
@@ -83,7 +83,7 @@ pub(crate) async fn take_sample(app: &App, node: &Name, mut sample: NodeSample) 
     let scrape = placed
         .iter()
         .filter_map(|replica| Some((replica.service.clone(), spec.services.get(&replica.service)?.metrics.clone()?)));
-    // Each node has its moment in the first two thirds of a step. So they do not come at once, and are in time for its end.
+    // Nodes are staggered over the first two thirds of a step, so that samples arrive spread out and before it closes.
     let step = u64::from(app.monitoring.step.load(Ordering::Relaxed)) * 1_000;
     let time = app.clock.now().millis();
     let next = (time / step + 1) * step + hash(node) % (step * 2 / 3);
@@ -190,7 +190,7 @@ struct SloQuery {
     since: Option<String>,
 }
 
-/// Returns the key performance indicators.
+/// Returns the SLIs and SLOs of services.
 pub(crate) async fn slos(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Json<SloReport>, ApiError> {
     let SloQuery { service, since } = query(&uri)?;
     let state = app.state().await?;

@@ -2,7 +2,7 @@ use axum::http::Uri;
 
 use crate::http::error::ApiError;
 
-/// Checks the URL at which a server wants to be reached, and returns it without a trailing slash.
+/// Validates a server's advertised URL, and returns it without a trailing slash.
 ///
 /// The URL is shown to people, and requests with tokens are sent there. So it must be a scheme and a host and nothing
 /// else. The scheme is `https` in a cluster with certificates (`secure`); a cluster on this machine alone may also use

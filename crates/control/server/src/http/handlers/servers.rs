@@ -171,8 +171,7 @@ async fn servers(app: &App) -> Servers {
     Servers { schema: SCHEMA, servers: member_infos.into_iter().map(entry).collect(), conditions }
 }
 
-/// Returns a number that no server has had. It is large and random, but small enough that every JSON parser reads it
-/// exactly.
+/// Generates a Raft ID. It is large and random, but small enough that every JSON parser reads it exactly.
 fn fresh_number() -> u64 {
     SmallRng::from_entropy().next_u64() >> 12 | 1 << 51
 }

@@ -1,4 +1,4 @@
-//! Sessions with running replicas: commands beside them, and what builds on that.
+//! Sessions with running replicas: exec, file copy and port forwarding.
 //!
 //! A session is one request whose body and whose answer go on until either side ends it. Its first line is a [`SessionRequest`].
 //! The leader checks the permission, writes the session into the audit log, and then passes all bytes between the client and the
@@ -55,7 +55,7 @@ pub(crate) async fn open(
     })?;
     let mut facts = author.facts(None, "begun".into());
     facts.subject = format!("{replica} on {node}: {request}");
-    // Without this entry, there is no session.
+    // Fail closed: no session without an audit entry.
     app.audit(facts).await?;
 
     let path = format!("/v1/replicas/{}/{index}/session", replica.service.file_name());

@@ -94,7 +94,7 @@ pub(crate) async fn apply(
     headers: HeaderMap,
     JsonWrite(write, body): JsonWrite<ApplyRequest>,
 ) -> Result<Json<ApplyResponse>, ApiError> {
-    /// The maximum number of times that the plan is made, because something may change while it is being made.
+    /// The maximum number of planning attempts. The state may change concurrently.
     const MAX_ATTEMPTS: usize = 10;
     let started = app.clock.now();
     let parent = headers.get(TRACE).and_then(|value| value.to_str().ok()?.parse().ok());
@@ -111,7 +111,7 @@ pub(crate) async fn apply(
         // A tenant's invalid spec never gets the lock: finding many problems takes long.
         whole_spec(&state, &request, write.author().as_ref())?;
     }
-    // Each apply makes the checks of all others outdated, so many teams at once would use up their turns.
+    // Each apply invalidates the checks of all others, so many concurrent teams would exhaust their attempts.
     let _alone = if is_shared(&state, &request) { Some(app.apply_lock.lock().await) } else { None };
     let mut turn = 0;
     loop {
@@ -150,7 +150,7 @@ pub(crate) async fn apply(
                         app.offer(&write, Command::Declare { at, stack, spec, expect }).await?
                     }
                     (None, None) => {
-                        // The log has the numbers of replicas of the file, and not those that someone has set.
+                        // The Raft log gets the file's replica counts, not manual overrides.
                         let mut spec = spec.into_spec();
                         set_numbers(&mut spec, &numbers);
                         let spec = Box::new(spec.into_part(None));
@@ -161,7 +161,7 @@ pub(crate) async fn apply(
         };
         let again = match &applied {
             Applied::Outdated(Outdated::Basis) => true,
-            // Another spec has come between the checks and the command. The next turn finds out if that matters.
+            // Another spec was applied between the checks and the command. The next attempt finds out if that matters.
             Applied::Outdated(Outdated::Spec(_)) => is_current,
             _ => false,
         };
@@ -189,7 +189,8 @@ fn set_numbers(spec: &mut Spec, numbers: &[u32]) {
     }
 }
 
-/// Refuses a tenant's change to others in the fleet's part. It comes first, because plans and other errors quote what they concern.
+/// Rejects a tenant's change to other tenants' objects in the fleet's spec. It runs first, because plans and other errors would leak those
+/// objects.
 fn check_author(
     state: &icefield_cluster::State,
     spec: &Spec,

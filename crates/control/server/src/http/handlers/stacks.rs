@@ -97,7 +97,7 @@ pub(crate) fn is_shared(state: &Agreed, request: &ApplyRequest) -> bool {
     request.stack.is_some() || !state.releases.is_empty()
 }
 
-/// Returns the spec that the request leads to, with the numbers of replicas of the files, and checks it as a whole.
+/// Merges the request with the other stacks, using the files' replica counts, and validates the result.
 pub(crate) fn merged_spec(state: &Agreed, request: &ApplyRequest, author: Option<&Author>) -> Result<Spec, ApiError> {
     if !is_shared(state, request) {
         return Ok(request.spec.clone());
@@ -115,7 +115,7 @@ pub(crate) fn merged_spec(state: &Agreed, request: &ApplyRequest, author: Option
     checked(state.with_part(request.part(), request.spec.clone()).map_err(Rejection::from)?, request.part())
 }
 
-/// Refuses a stack of another team, one in another team's namespace, and one too many.
+/// Rejects a stack that belongs to another team, is in another team's namespace, or exceeds the stack limit.
 fn check_team(state: &Agreed, name: &StackName, spec: &Spec, author: Option<&Author>) -> Result<(), ApiError> {
     if let Some(author) = author {
         state.check_team(Some(name.team()), author).map_err(Rejection::from)?;

@@ -111,7 +111,7 @@ pub(crate) async fn revoke_join_token(
     Ok(Json(all_join_tokens(&*app.group.state().await)))
 }
 
-/// Returns the tokens of people and programs.
+/// Returns the tokens of users and API clients.
 pub(crate) async fn tokens(State(app): State<Arc<App>>) -> Result<Json<UserTokens>, ApiError> {
     let state = app.state().await?;
     Ok(Json(all_tokens(&app, &state)))

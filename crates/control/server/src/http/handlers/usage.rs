@@ -34,7 +34,7 @@ struct UsageQuery {
     service: Option<String>,
 }
 
-/// Asks the agents what their replicas use at the moment.
+/// Queries the agents for their replicas' current resource usage.
 pub(crate) async fn usage(State(app): State<Arc<App>>, sender: Sender, uri: Uri) -> Result<Json<Usage>, ApiError> {
     let UsageQuery { service } = query(&uri)?;
     let state = app.state().await?;
@@ -61,7 +61,7 @@ pub(crate) async fn usage(State(app): State<Arc<App>>, sender: Sender, uri: Uri)
             usage.unreachable.push(node);
             continue;
         };
-        // A node may only speak for its own replicas, and once for each.
+        // A node may report only its own replicas, and each only once.
         let is_own = |replica: &_| state.placed.get(replica).is_some_and(|assignment| assignment.node == node);
         response.replicas.retain(|used| is_asked(&used.replica.service) && is_own(&used.replica));
         response.replicas.sort_by(|one, other| one.replica.cmp(&other.replica));

@@ -30,7 +30,7 @@ pub(crate) async fn list(
     Ok(read.respond(Volumes { stale: read.stale, ..volumes }))
 }
 
-/// Gives up the data of a replica or job.
+/// Releases the volumes of a replica or job.
 pub(crate) async fn release(
     State(app): State<Arc<App>>,
     JsonWrite(write, body): JsonWrite<VolumeRelease>,

@@ -27,12 +27,10 @@ use crate::http::headers::{FORWARDED, KEY};
 use crate::http::limits::body_limit;
 use crate::http::reading::is_stale;
 
-/// Has a request answered by the leader, which is this server or another one. A client that accepts a response that may
-/// be out of date gets this server's own.
+/// Routes a request to the leader, which may be this server. Stale reads are served locally.
 ///
-/// While there is no leader, the request waits for one, so that clients need not know about elections. A request that
-/// was lost on the way is sent again. If it changes something, its idempotency key ensures that it is carried out only
-/// once.
+/// While there is no leader, the request waits for one, so that clients need not handle elections. A request lost in transit is retried;
+/// for a write, the idempotency key makes that safe.
 pub(crate) async fn dispatch(app: &Arc<App>, route: &Route, request: Request) -> Response {
     let operation = route.operation;
     let (mut parts, body) = request.into_parts();
@@ -71,7 +69,7 @@ pub(crate) async fn dispatch(app: &Arc<App>, route: &Route, request: Request) ->
     app.admission.charge_until_sent(admitted, kind, answer.unwrap_or_else(IntoResponse::into_response))
 }
 
-/// Reads a request's body and lets the request in, or refuses it.
+/// Reads a request's body and runs admission control.
 async fn admit(
     app: &Arc<App>,
     operation: &'static Operation,
@@ -125,8 +123,7 @@ async fn handle(app: &Arc<App>, route: &Route, request: Request) -> Response {
     }
 }
 
-/// Returns this server's own answer, marked as possibly out of date. That includes the response that something does not
-/// exist.
+/// Serves a stale read from the local state. Even a 404 is marked as stale.
 async fn local_response(app: &Arc<App>, route: &Route, parts: Parts, body: Bytes) -> Response {
     let stale = app.stale(&*app.group.state().await).header();
     let mut response = handle(app, route, Request::from_parts(parts, Body::from(body))).await;

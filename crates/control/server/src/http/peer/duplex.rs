@@ -26,7 +26,7 @@ use crate::http::handler::Route;
 use crate::http::headers::FORWARDED;
 use crate::http::limits::BODY_IDLE_TIMEOUT;
 
-/// Has a request answered by the leader, or by this server if it is one that agents relay. It cannot be repeated, so it is sent only once.
+/// Routes a streaming request to the leader, or handles it locally if the operation is relayed. It is never retried.
 pub(crate) async fn dispatch(app: &Arc<App>, route: &Route, request: Request, requester: &Arc<Requester>) -> Response {
     let is_http1 = request.version() < Version::HTTP_2;
     let mut response = admit_and_respond(app, route, request, requester).await;

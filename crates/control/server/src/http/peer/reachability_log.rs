@@ -3,8 +3,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// Decides when to log that another server does not answer, and that it answers again: only once each, although the
-/// server is asked several times a second.
+/// Logs only once that a peer has become unreachable, and once that it has recovered, although it is contacted several times a second.
 #[derive(Debug, Default)]
 pub(crate) struct ReachabilityLog(Mutex<BTreeMap<String, UnreachablePeer>>);
 
@@ -15,10 +14,10 @@ struct UnreachablePeer {
 }
 
 impl ReachabilityLog {
-    /// The time for which a server may be silent before that is logged. A restart takes less.
+    /// The time for which a server may be unreachable before that is logged. A restart takes less.
     const LOG_DELAY: Duration = Duration::from_secs(3);
 
-    /// Records that `server` has answered. Returns true if its silence was logged.
+    /// Records a response from `server`. Returns true if its outage was logged.
     pub(crate) fn answered(&self, server: &str) -> bool {
         let mut unreachable = self.0.lock();
         unreachable.remove(server).is_some_and(|unreachable| unreachable.is_logged)

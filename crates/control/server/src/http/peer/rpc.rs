@@ -15,7 +15,7 @@ use crate::http::body;
 use crate::http::error::ApiError;
 use crate::http::limits::PEER_BODY;
 
-/// Answers a message from another server of the group.
+/// Handles a Raft RPC from another server.
 pub(crate) async fn answer(
     rpc: Rpc,
     State(app): State<Arc<App>>,

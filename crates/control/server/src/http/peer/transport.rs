@@ -9,13 +9,13 @@ use icefield_raft::{GROUP_HEADER, Message, TO_HEADER, Transport, TransportError}
 
 use super::reachability_log::ReachabilityLog;
 
-/// The most bytes of a response. Answers only say how far a server has come.
+/// The maximum response size in bytes. Responses only report replication progress.
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 
-/// The time for which a message stays on its way, even if Raft has stopped waiting for the response.
+/// The time for which a message stays in flight, even if Raft has stopped waiting for the response.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// Carries messages to the other servers over HTTP.
+/// The Raft transport over HTTP.
 #[derive(Debug, Clone)]
 pub(crate) struct HttpTransport {
     http: Http,
@@ -47,7 +47,8 @@ impl Transport for HttpTransport {
         let silence = Arc::clone(&self.silence);
         Box::pin(async move {
             let response = if time_limit < LINGER {
-                // Giving up would close the connection, and the next message would have to get a new one past the crowd.
+                // Cancelling would close the connection, and the next message would have to reconnect behind the agents' and users'
+                // traffic.
                 let late = tokio::time::timeout(time_limit, tokio::spawn(Self::send(http, message, LINGER))).await;
                 late.ok()
                     .and_then(Result::ok)

@@ -1,4 +1,4 @@
-//! Brings an alert to one receiver.
+//! Delivers an alert to one receiver.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -78,7 +78,8 @@ async fn mail(app: &App, email: &EmailReceiver, alert: &Alert) -> Result<(), Ext
     sent.await.map_err(ExternalError::other)?.map_err(ExternalError::other)
 }
 
-/// Runs a program of the server's operator. Whoever may change the fleet's file must not be able to run others on a server.
+/// Runs an executable that the server's operator has allowed. Write access to the fleet's spec must not grant arbitrary code execution on a
+/// server.
 pub(crate) async fn run_command(
     directories: &[PathBuf],
     command: &[String],

@@ -8,7 +8,7 @@ use tokio::task::spawn_blocking;
 
 use crate::http::App;
 
-/// The record of the alerts that each receiver takes for firing, so that they are resolved even after an election or a restart.
+/// The record of the alerts that each receiver considers firing, so that they are resolved even after an election or a restart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AlertLedger {
     /// In the cluster's state, for the leader's alerts.

@@ -32,7 +32,7 @@ use crate::http::App;
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The time without a leader after which a server reports a lost quorum. An election takes far less.
 const NO_LEADER_TIMEOUT: Duration = Duration::from_secs(15);
-/// The first and the longest pause before a failed delivery is repeated.
+/// The minimum and maximum backoff for retrying a failed delivery.
 const MIN_BACKOFF: Duration = Duration::from_secs(1);
 const MAX_BACKOFF: Duration = Duration::from_secs(120);
 /// The time between two requests to the dead man's switch.

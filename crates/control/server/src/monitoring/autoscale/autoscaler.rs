@@ -1,4 +1,4 @@
-//! The leader's memory of one service with `auto()`.
+//! The leader's autoscaling state for one service with `auto()`.
 
 use icefield_api::{RolloutState, ScaleReason, ScalingBlocker, ServiceStatus};
 use icefield_autoscale::{Cause, LearnedPolicy, Meter, Need, Observation, Scaler, seconds};
@@ -8,7 +8,7 @@ use icefield_spec::{Autoscale, Cpu, LoadTarget, Millis, Service};
 
 use super::load::{STARTS, reading, start_seconds, value};
 
-/// The number of steps in a row after which a hindrance is believed.
+/// The number of consecutive steps after which a blocker is reported.
 const BLOCKED_STEPS: u32 = 3;
 
 #[derive(Debug, Clone)]
@@ -23,15 +23,15 @@ pub(crate) struct Autoscaler {
     pub(super) need: Option<f32>,
     /// The number of replicas that it would have, if changes are only proposed.
     pub(super) proposed: Option<u32>,
-    /// The hindrance of the last step, with the number of steps for which it has lasted.
+    /// The blocker in the last step, and the number of steps for which it has lasted.
     pub(super) blocker: Option<(ScalingBlocker, u32)>,
-    /// The hindrance of the last event, and the time of that event or of the last proposal.
+    /// The last reported blocker, and the time of that event or of the last recommendation.
     reported: (Option<ScalingBlocker>, Option<u32>),
-    /// The number of the last proposal that was an event.
+    /// The replica count of the last recommendation that was reported as an event.
     advised: Option<u32>,
     /// The number of steps in a row in which its last replicas had no node.
     unplaced: u32,
-    /// The most replicas that have found room, and the time of that finding.
+    /// The highest replica count that could be placed, and the time when that was observed.
     room: Option<(u32, u32)>,
 }
 
@@ -140,8 +140,8 @@ impl Autoscaler {
         }
     }
 
-    /// Returns the most replicas to ask for. Those that fit nowhere are taken back for a hold, because they would make the service's
-    /// next rollout fail.
+    /// Returns the cap on the replica count. Unplaceable replicas are withdrawn for one scale-down delay, because they would make the
+    /// service's next rollout fail.
     fn room(&mut self, status: &ServiceStatus, now: u32) -> u32 {
         let waiting = status.replicas.iter().rev().take_while(|replica| replica.node.is_none()).count();
         let placed = u32::try_from(status.replicas.len() - waiting).unwrap_or(u32::MAX);
@@ -153,7 +153,7 @@ impl Autoscaler {
         self.room.map_or(u32::MAX, |(most, _)| most)
     }
 
-    /// Returns the text for a new hindrance or for a proposal, at most once in a hold.
+    /// Returns the event message for a new blocker or a recommendation, at most once per scale-down delay.
     fn note(&mut self, proposal: Option<&ReplicaChange>, now: u32) -> Option<String> {
         let lasting = self.blocker.filter(|(blocker, steps)| match blocker {
             ScalingBlocker::Pinned => false,

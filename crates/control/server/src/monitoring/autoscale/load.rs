@@ -28,11 +28,11 @@ pub(super) fn reading(service: &Service, target: &LoadTarget, points: &Points, r
     }
 }
 
-/// The past of one service. Beyond the last 24 hours, it has the means of half hours.
+/// The load history of one service. Beyond the last 24 hours, it has half-hour means.
 pub(super) struct PastLoads {
     pub(super) needs: Trace,
     pub(super) healthy: Trace,
-    /// The seconds within which 99 % of the starts were done.
+    /// The 99th percentile of the startup time, in seconds.
     pub(super) start: u32,
 }
 

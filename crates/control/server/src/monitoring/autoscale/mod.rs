@@ -1,6 +1,6 @@
-//! The leader's choice of numbers of replicas. It decides after each step of the history, and learns from the history meanwhile.
+//! Horizontal autoscaling on the leader. It decides after each step of the history, and trains on the history in between.
 //!
-//! Only its changes are replicated. A new leader learns again, and takes no replica away before it has measured for a whole hold.
+//! Only its changes are replicated. A new leader retrains, and does not scale down before it has measured for a whole scale-down delay.
 
 mod autoscaler;
 mod load;
@@ -85,7 +85,7 @@ impl ScalingDecisions {
     }
 }
 
-/// Renews the lessons of all services with `auto()` when they are due. It takes at most a fifth of a CPU.
+/// Retrains the policies of all services with `auto()` when they are due. It uses at most a fifth of a CPU.
 #[tracing::instrument(name = "autoscaler_training", skip_all)]
 pub(super) async fn learn(app: &Arc<App>) {
     loop {
