@@ -13,7 +13,7 @@ use axum::routing::get;
 
 pub use self::relay::serve_relay;
 
-const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
 
 macro_rules! files {
@@ -39,7 +39,7 @@ pub fn pages() -> Router {
         };
         let headers = [
             (CONTENT_TYPE, kind),
-            (CONTENT_SECURITY_POLICY, CONTENT_SECURITY_POLICY),
+            (CONTENT_SECURITY_POLICY, CSP),
             (X_CONTENT_TYPE_OPTIONS, "nosniff"),
             (REFERRER_POLICY, "no-referrer"),
             // Caching could mix files from two versions.

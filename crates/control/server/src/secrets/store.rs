@@ -49,10 +49,10 @@ impl SecretStore {
     }
 
     /// Returns the step that gives `state` its first cluster key, granted to this server only; `None` if there is a
-    /// usable one. If no server of `member_infos` has the current key any more, it returns such a step, too: then all secrets
+    /// usable one. If no server of `member_names` has the current key any more, it returns such a step, too: then all secrets
     /// are lost, and the step removes them.
-    pub(crate) fn first_key(&self, state: &State, member_infos: &BTreeSet<String>) -> Result<Option<SecretStep>, VaultError> {
-        let lost = |record: &KeyRecord| !record.granted.keys().any(|server| member_infos.contains(server));
+    pub(crate) fn first_key(&self, state: &State, member_names: &BTreeSet<String>) -> Result<Option<SecretStep>, VaultError> {
+        let lost = |record: &KeyRecord| !record.granted.keys().any(|server| member_names.contains(server));
         if state.secrets.key.as_ref().is_some_and(|record| !lost(record)) {
             return Ok(None);
         }
@@ -82,7 +82,7 @@ impl SecretStore {
     }
 
     /// Returns the step that does what is `due`.
-    fn step(&self, state: &State, member_infos: &BTreeSet<String>, due: KeyTask) -> Result<Option<SecretStep>, VaultError> {
+    fn step(&self, state: &State, member_names: &BTreeSet<String>, due: KeyTask) -> Result<Option<SecretStep>, VaultError> {
         let Some(key) = self.cluster_key(state)? else { return Ok(None) };
         let secrets = &state.secrets;
         match due {
@@ -93,7 +93,7 @@ impl SecretStore {
             }
             KeyTask::Change => {
                 let next = ClusterKey::generate()?;
-                let members = secrets.servers.iter().filter(|(server, _)| member_infos.contains(*server));
+                let members = secrets.servers.iter().filter(|(server, _)| member_names.contains(*server));
                 let record = self.record(&next, members.map(|(server, public)| (server.clone(), public.clone())))?;
                 let mut sealed: BTreeMap<SecretVersion, Sealed> = BTreeMap::new();
                 for (id, record) in &secrets.records {
@@ -109,17 +109,17 @@ impl SecretStore {
     }
 }
 
-/// Returns the leader's next task for the cluster key, if there is one. `member_infos` are the names of the group's servers.
-fn due(state: &State, member_infos: &BTreeSet<String>) -> Option<KeyTask> {
+/// Returns the leader's next task for the cluster key, if there is one. `member_names` are the names of the group's servers.
+fn due(state: &State, member_names: &BTreeSet<String>) -> Option<KeyTask> {
     let record = state.secrets.key.as_ref()?;
     let servers = &state.secrets.servers;
     let is_good = |(server, grant): (&String, &Grant)| {
-        member_infos.contains(server) && servers.get(server).is_none_or(|public| *public == grant.public)
+        member_names.contains(server) && servers.get(server).is_none_or(|public| *public == grant.public)
     };
     if !record.granted.iter().all(is_good) {
         return Some(KeyTask::Change);
     }
-    let waits = servers.keys().find(|server| member_infos.contains(*server) && !record.granted.contains_key(*server));
+    let waits = servers.keys().find(|server| member_names.contains(*server) && !record.granted.contains_key(*server));
     waits.map(|server| KeyTask::Grant(server.clone()))
 }
 
@@ -166,9 +166,9 @@ async fn reconcile(group: &Group, vault: &SecretStore, http: &Http, clock: Clock
         }
         let known = state.secrets.servers.get(&vault.server) == Some(&vault.key.public());
         let public = (!known).then(|| vault.key.public());
-        let member_infos = member_infos(group);
-        let due = if matches!(leader, Leader::Me(_)) && public.is_none() { due(&state, &member_infos) } else { None };
-        let step = due.map(|due| vault.step(&state, &member_infos, due)).transpose()?;
+        let member_names = member_names(group);
+        let due = if matches!(leader, Leader::Me(_)) && public.is_none() { due(&state, &member_names) } else { None };
+        let step = due.map(|due| vault.step(&state, &member_names, due)).transpose()?;
         (step.flatten(), public)
     };
     match (public, step, leader) {
@@ -192,7 +192,7 @@ async fn propose(group: &Group, clock: Clock, step: SecretStep) -> Result<bool, 
 }
 
 /// Returns the names of the group's servers.
-pub(crate) fn member_infos(group: &Group) -> BTreeSet<String> {
+pub(crate) fn member_names(group: &Group) -> BTreeSet<String> {
     group.member_infos().into_iter().map(|seat| seat.member.name).collect()
 }
 

@@ -18,7 +18,7 @@ use serde::{Deserialize, Serialize};
 
 use super::SecurityError;
 use crate::clock::Clock;
-use crate::secrets::{SecretStore, member_infos};
+use crate::secrets::{SecretStore, member_names};
 
 /// The CA and the identities that the first server makes before there is a state to store them in. They stay in
 /// a file until the state has them, so that a crash in between loses nothing.
@@ -95,13 +95,13 @@ impl PendingIdentity {
         &self,
         state: &State,
         vault: &SecretStore,
-        member_infos: &BTreeSet<String>,
+        member_names: &BTreeSet<String>,
         at: Timestamp,
     ) -> Result<Command, VaultError> {
         let step = match self {
             Self::Adoption(chain) => TrustStep::Adopt { chain: chain.clone() },
             Self::Bootstrap(bootstrap) => {
-                if let Some(step) = vault.first_key(state, member_infos)? {
+                if let Some(step) = vault.first_key(state, member_names)? {
                     return Ok(Command::Secret { at, step });
                 }
                 let key = vault.cluster_key(state)?.ok_or(VaultError::Closed)?;
@@ -133,7 +133,7 @@ pub(crate) async fn commit_identity(
         if group.leader().wait_for(|leader| matches!(leader, Leader::Me(_))).await.is_err() {
             return;
         }
-        let command = unwritten.command(&*group.state().await, &vault, &member_infos(&group), clock.now());
+        let command = unwritten.command(&*group.state().await, &vault, &member_names(&group), clock.now());
         let command = match command {
             Ok(command) => command,
             Err(error) => {

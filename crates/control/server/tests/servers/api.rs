@@ -182,11 +182,11 @@ fn a_watch_waits_for_what_is_new_and_no_longer_than_asked() {
     group.block_on(async {
         let client = group.client_of((leader + 1) % 3);
         let first = client.status(None, Duration::ZERO).await.unwrap();
-        let start_mode = Instant::now();
+        let started = Instant::now();
         let events = client.events(Some(1_000_000), Duration::from_millis(300)).await.unwrap();
         assert!(events.events.is_empty());
         // Had the server waited for its own limit, the request would have timed out.
-        assert!(start_mode.elapsed() >= Duration::from_millis(300), "{:?}", start_mode.elapsed());
+        assert!(started.elapsed() >= Duration::from_millis(300), "{:?}", started.elapsed());
         let other = client.clone();
         let index = first.index;
         let waiting = tokio::spawn(async move { other.status(Some(index), Duration::from_secs(30)).await });

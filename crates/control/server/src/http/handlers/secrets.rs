@@ -26,7 +26,7 @@ use crate::http::error::ApiError;
 use crate::http::reading::{Read, ReadResponse};
 use crate::http::watch::query;
 use crate::http::write::{JsonWrite, Write};
-use crate::secrets::member_infos;
+use crate::secrets::member_names;
 
 /// Returns all secrets, without their values.
 pub(crate) async fn list(
@@ -307,7 +307,7 @@ pub(crate) async fn server_key(
     }
     let ServerKeyRequest { public } = body.parse().await?;
     let public: PublicKey = public.parse().map_err(|_| ApiError::invalid("invalid public key: must be a base64-encoded X25519 key"))?;
-    if !member_infos(&app.group).contains(&server) {
+    if !member_names(&app.group).contains(&server) {
         return Err(ApiError::not_found(format!("server {server} not found in this cluster")));
     }
     let step = SecretStep::Public { server, public };
@@ -334,7 +334,7 @@ pub(crate) async fn backup_key(
 /// Returns the cluster key. The first one is created when it is first needed.
 pub(crate) async fn key_to_seal_with(app: &App) -> Result<ClusterKey, ApiError> {
     let state = app.state().await?;
-    if let Some(step) = app.vault.first_key(&state, &member_infos(&app.group)).map_err(failure)? {
+    if let Some(step) = app.vault.first_key(&state, &member_names(&app.group)).map_err(failure)? {
         // The state refuses this key if another request has created one in the meantime.
         app.group.propose(Command::Secret { at: app.clock.now(), step }).await?;
     }
