@@ -148,7 +148,7 @@ impl Server {
     /// Handles a Raft RPC from the server `from`, if it is a known member. The simulation has no certificates, so there is no key to
     /// compare.
     pub(crate) async fn answer(&self, from: &Name, message: &Message, body: Bytes) -> Result<Bytes, String> {
-        if !self.peer_reports.may_speak(&self.group, from, Timestamp::EPOCH, None).await {
+        if !self.peer_reports.accepts_peer(&self.group, from, Timestamp::EPOCH, None).await {
             return Err("restricted to members of the Raft group".into());
         }
         let answer = self.group.answer(message.rpc, &message.group, &message.to.name, body).await;

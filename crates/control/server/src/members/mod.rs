@@ -124,7 +124,7 @@ impl PeerReports {
     /// A server that has just joined knows no peers yet, so it accepts any server. A removed server is accepted while it is still a Raft
     /// member. A server is rejected if its name was reassigned, or if its key does not match the pinned one. A server that was offline
     /// trusts its peers about who has joined meanwhile.
-    pub async fn may_speak(&self, group: &Group, server: &Name, starts: Timestamp, key: Option<KeyPin>) -> bool {
+    pub async fn accepts_peer(&self, group: &Group, server: &Name, starts: Timestamp, key: Option<KeyPin>) -> bool {
         let state = group.state().await;
         let identity = Identity::Server(server.clone());
         let is_admitted = key.is_some_and(|key| state.trust.admits(&identity, starts, key));

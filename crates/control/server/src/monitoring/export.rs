@@ -101,14 +101,14 @@ impl Export<'_> {
     }
 
     /// Sends the text that `write` gives on another thread, in batches.
-    async fn send<F>(&self, resource: &[(&str, &str)], most_series: usize, write: F) -> Result<(), ExternalError>
+    async fn send<F>(&self, resource: &[(&str, &str)], max_series: usize, write: F) -> Result<(), ExternalError>
     where
         F: FnOnce(&mut Batches) -> fmt::Result + Send + 'static,
     {
         let resource = [resource, &[("icefield.cluster", self.spec.cluster.as_str())]].concat();
         let (bodies, mut ready) = mpsc::channel(1);
         let mut batches = Batches {
-            text: TextReader::new(most_series),
+            text: TextReader::new(max_series),
             batch: MetricBatch::new(&resource, self.app.clock.now()),
             bodies,
         };

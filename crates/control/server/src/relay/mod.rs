@@ -58,7 +58,7 @@ impl Relay {
     pub(crate) fn start(app: &Arc<App>, http: Http, tasks: &mut JoinSet<()>, runtimes: &Runtimes) {
         tasks.spawn_on(forward_leases(Arc::clone(app), http.clone()), &runtimes.control);
         tasks.spawn_on(forward_reports(Arc::clone(app), http), &runtimes.control);
-        tasks.spawn_on(announce_plans(Arc::clone(app)), &runtimes.bulk);
+        tasks.spawn_on(announce_configs(Arc::clone(app)), &runtimes.bulk);
         tasks.spawn_on(endpoints::keep(Arc::clone(app)), &runtimes.bulk);
     }
 
@@ -198,7 +198,7 @@ async fn send(app: &Arc<App>, http: &Http, leader: &Leader, batch: &mut RelayBat
 }
 
 /// Wakes the long polls whose node configs have changed.
-async fn announce_plans(app: Arc<App>) {
+async fn announce_configs(app: Arc<App>) {
     let mut changes = app.group.changes();
     let mut nodes = Default::default();
     let mut unreachable = Vec::new();

@@ -210,12 +210,12 @@ pub(crate) fn is_server(app: &App, state: &Agreed, presented: &Credentials) -> b
 }
 
 /// Returns true if the other end may send Raft messages to this server.
-pub(crate) async fn may_be_peer(app: &App, extensions: &axum::http::Extensions) -> bool {
+pub(crate) async fn is_raft_peer(app: &App, extensions: &axum::http::Extensions) -> bool {
     match &peer(extensions).presented {
         Credentials::Plain => app.keyring.is_none(),
         Credentials::Certificate { identity: Identity::Server(name), starts, key, authority } => {
             app.keyring.as_ref().is_some_and(|keyring| keyring.trusts(*authority))
-                && app.peer_reports.may_speak(&app.group, name, *starts, Some(*key)).await
+                && app.peer_reports.accepts_peer(&app.group, name, *starts, Some(*key)).await
         }
         Credentials::Certificate { .. } | Credentials::Nothing => false,
     }

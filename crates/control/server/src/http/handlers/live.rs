@@ -27,7 +27,7 @@ use crate::http::blocking::blocking;
 use crate::http::body::JsonBody;
 use crate::http::error::ApiError;
 use crate::http::names::readable;
-use crate::monitoring::Latest;
+use crate::monitoring::LatestMeasurements;
 
 /// The interval for polling changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -41,7 +41,7 @@ pub(crate) struct LiveView(Mutex<Option<CachedView>>);
 struct CachedView {
     view: Arc<LiveUpdate>,
     /// The index of the status and the step that it was made from.
-    from: (u64, Arc<Latest>),
+    from: (u64, Arc<LatestMeasurements>),
     /// The time until which it is not recomputed, even after changes.
     until: Instant,
 }
@@ -75,7 +75,7 @@ fn percent(used: f32, all: f32) -> u8 {
     (used / all.max(f32::MIN_POSITIVE) * 100.0).round() as u8
 }
 
-fn full_view(status: Status, latest: &Latest, last_event: u64) -> LiveUpdate {
+fn full_view(status: Status, latest: &LatestMeasurements, last_event: u64) -> LiveUpdate {
     let mut replicas: BTreeMap<&Name, BTreeMap<ReplicaState, u32>> = BTreeMap::new();
     for replica in status.services.iter().flat_map(|service| &service.replicas) {
         if let Some(node) = &replica.node {

@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use super::enroll::no_trust;
 use super::trust::{change_trust, check_new_team};
 use crate::http::app::{App, name, settle};
-use crate::http::auth::guard::audit_refusal;
+use crate::http::auth::guard::audit_denial;
 use crate::http::auth::sender::Sender;
 use crate::http::body::JsonBody;
 use crate::http::error::{ApiError, AuditedDenial};
@@ -109,7 +109,7 @@ pub(crate) async fn log_in(
     }
     exchange(&app, request, &sender.author).await.map(Json).inspect_err(|failure| {
         // Anybody can get a valid ID token from a public provider, so even verified identities share the anonymous budget.
-        audit_refusal(&app, &AuditedDenial::Forbidden(failure.message().into()), sender.author.clone());
+        audit_denial(&app, &AuditedDenial::Forbidden(failure.message().into()), sender.author.clone());
     })
 }
 

@@ -115,7 +115,7 @@ pub(crate) async fn plan(
     let watch: Watch = watch::query(&uri)?;
     let known = headers.get(Generation::KNOWN_UNITS).and_then(|known| known.to_str().ok());
     if let Some(after) = known.and(watch.after()) {
-        if !await_plan(&app, &node, after, watch.asked().min(watch::MAX_AGENT_WAIT)).await? {
+        if !await_config(&app, &node, after, watch.asked().min(watch::MAX_AGENT_WAIT)).await? {
             return Ok(Encoded::nothing());
         }
     } else {
@@ -148,7 +148,7 @@ fn offered(state: &icefield_cluster::State, node: &Name) -> u64 {
 }
 
 /// Waits for a generation after `after`, but no longer than `longest`. Returns false if it is still that one.
-async fn await_plan(app: &App, node: &Name, after: u64, longest: Duration) -> Result<bool, ApiError> {
+async fn await_config(app: &App, node: &Name, after: u64, longest: Duration) -> Result<bool, ApiError> {
     let own = node.clone();
     let mut waiter = app.relay.plans.add(node.clone(), move |state| offered(state, &own) > after);
     if offered(&*app.group.state().await, node) <= after {

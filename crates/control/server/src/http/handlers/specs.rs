@@ -13,7 +13,7 @@ use icefield_cluster::state::{ExpectedState, Outdated, Rejection, ago};
 use icefield_cluster::{Applied, Command, view};
 use icefield_spec::{StackName, Name, Problems, ResolvedSpec, Revision, Spec, Timestamp};
 
-use super::stacks::{is_shared, namespace, own_basis, prepare, whole_spec};
+use super::stacks::{is_shared, namespace, own_basis, prepare, merged_spec};
 use super::packages::{check_possessed, check_stored, unsent};
 use super::secrets::{check_telemetry, resolved};
 use crate::http::app::{App, outdated, settle};
@@ -72,7 +72,7 @@ pub(crate) async fn plan(
     prepare(&app, &mut request)?;
     let state = app.state().await?;
     let namespaces = state.with_environments(sender.author.namespaces.clone(), namespace(&request).as_ref());
-    let spec = whole_spec(&state, &request, Some(&sender.author))?;
+    let spec = merged_spec(&state, &request, Some(&sender.author))?;
     check_author(&state, &spec, &request, &sender)?;
     check_priorities(&state, &spec)?;
     check_data(&state, &spec, &request)?;
@@ -109,7 +109,7 @@ pub(crate) async fn apply(
     let namespaces = write.author().map(|author| author.namespaces).unwrap_or_default();
     if !namespaces.is_empty() {
         // A tenant's invalid spec never gets the lock: finding many problems takes long.
-        whole_spec(&state, &request, write.author().as_ref())?;
+        merged_spec(&state, &request, write.author().as_ref())?;
     }
     // Each apply invalidates the checks of all others, so many concurrent teams would exhaust their attempts.
     let _alone = if is_shared(&state, &request) { Some(app.apply_lock.lock().await) } else { None };
@@ -118,7 +118,7 @@ pub(crate) async fn apply(
         turn += 1;
         let state = app.state().await?;
         let expect = own_basis(&state, &request);
-        let declared = whole_spec(&state, &request, write.author().as_ref())?;
+        let declared = merged_spec(&state, &request, write.author().as_ref())?;
         if app.previous_outcome(&write, &state).is_none() {
             check_author(&state, &declared, &request, &sender)?;
         }

@@ -10,7 +10,7 @@ use icefield_listen::ConnectionSlot;
 use icefield_raft::{GROUP_HEADER, Leader, Rpc, RpcError, TO_HEADER};
 
 use crate::http::app::App;
-use crate::http::auth::guard::may_be_peer;
+use crate::http::auth::guard::is_raft_peer;
 use crate::http::body;
 use crate::http::error::ApiError;
 use crate::http::limits::PEER_BODY;
@@ -23,7 +23,7 @@ pub(crate) async fn answer(
     headers: HeaderMap,
     body: Body,
 ) -> Response {
-    if !may_be_peer(&app, &extensions).await {
+    if !is_raft_peer(&app, &extensions).await {
         let message = "this endpoint requires the client certificate of a cluster server";
         return ApiError::new(ErrorCode::Forbidden, message).into_response();
     }
