@@ -83,14 +83,14 @@ fn a_program_comes_from_its_closure_first() {
     let at = |name: &str| root.path().join(&CLOSURE[1..]).join(name);
     write_program(&at("bin/sh"));
     write_program(&at("share/tool"));
-    let spec = |command: &[&str], system| {
+    let build_spec = |command: &[&str], system| {
         let closures = Closures::from([("x86_64-linux".to_owned(), CLOSURE.parse().unwrap())]);
         let run = Run::Nix { package: NixSource::Reference("web".into()), command: words(command), closures };
         build_spec(host(root.path()), run, system)
     };
-    let ordered = build_spec(&["sh", "$PORT_HTTP"], "x86_64-linux").unwrap();
-    assert_eq!((ordered.program, ordered.arguments), (at("bin/sh"), words(&["sh", "8080"])));
-    assert_eq!(ordered.environment["PATH"], format!("{}:/bin", at("bin").display()));
+    let built = build_spec(&["sh", "$PORT_HTTP"], "x86_64-linux").unwrap();
+    assert_eq!((built.program, built.arguments), (at("bin/sh"), words(&["sh", "8080"])));
+    assert_eq!(built.environment["PATH"], format!("{}:/bin", at("bin").display()));
     assert_eq!(build_spec(&["share/tool"], "x86_64-linux").unwrap().program, at("share/tool"));
     assert_eq!(build_spec(&["ls"], "x86_64-linux").unwrap().program, Path::new("/bin/ls"));
     let missing = build_spec(&["web"], "x86_64-linux").unwrap_err();
@@ -106,7 +106,7 @@ fn a_program_comes_from_its_package_first() {
     let directory = DataDir::new(root.path()).packages().path(name);
     write_program(&directory.join("bin/sh"));
     write_program(&directory.join("tool"));
-    let spec = |program: &str| {
+    let build_spec = |program: &str| {
         let package = Package::Stored { path: format!("{}/{name}", StorePath::PACKAGES).parse().unwrap() };
         build_spec(host(root.path()), Run::Package { package, command: words(&[program]) }, "x86_64-linux")
     };

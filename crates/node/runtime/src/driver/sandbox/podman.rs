@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::{delete, random_text, run_tool};
 use crate::context::Context as _;
 use crate::data::DataDir;
-use crate::data::private::{IN_MEMORY, is_in_memory};
+use crate::data::private::{TMPFS_PATHS, is_in_memory};
 use crate::data::record::{self, Durability};
 use crate::driver::DriverHost;
 use crate::process::{Process, boot_id, signal_process};
@@ -184,14 +184,14 @@ fn memory_directory(dirs: &DataDir) -> io::Result<PathBuf> {
         before.remove_memory();
     }
     let name = format!("icefield-{}", random_text::<6>()?);
-    let directories = IN_MEMORY.iter().map(Path::new).filter(|directory| is_in_memory(directory));
+    let directories = TMPFS_PATHS.iter().map(Path::new).filter(|directory| is_in_memory(directory));
     let made = directories
         .map(|directory| directory.join(&name))
         .find(|directory| DirBuilder::new().mode(0o700).create(directory).is_ok());
     made.ok_or_else(|| {
         io::Error::other(format!(
             "neither {} is a writable tmpfs",
-            IN_MEMORY.join(" nor ")
+            TMPFS_PATHS.join(" nor ")
         ))
     })
 }
