@@ -20,7 +20,7 @@ pub struct Cgroups {
 }
 
 impl Cgroups {
-    /// Finds out which groups can be created here. `instance` distinguishes this agent from others on the machine.
+    /// Detects which cgroups can be created here. `instance` distinguishes this agent from others on the machine.
     pub fn detect(instance: &str) -> Self {
         let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
         Self::within(OwnCgroups::parse(&text("/proc/self/mountinfo"), &text("/proc/self/cgroup")), instance)
@@ -73,7 +73,7 @@ impl Cgroups {
         let mut made = Vec::new();
         for (directory, settings) in self.settings(cpu, memory) {
             let group = directory.join(replica);
-            // A group left from the previous run still counts that run's memory.
+            // A cgroup left from the previous run is still charged for that run's memory.
             let _ = remove_with_subgroups(&group);
             if let Err(error) = create(&group, &settings) {
                 made.push(group);
@@ -134,15 +134,14 @@ fn remove_with_subgroups(group: &Path) -> io::Result<()> {
     fs::remove_dir(group)
 }
 
-/// Removes the two directories above a group, unless other replicas or agents still have groups in them.
+/// Removes the two parent directories of a cgroup, unless other replicas or agents still use them.
 fn remove_empty_parents(group: &Path) {
     for above in group.ancestors().skip(1).take(2) {
         let _ = fs::remove_dir(above);
     }
 }
 
-/// Creates a directory and those above it. Another agent that starts or ends may remove an empty one above at any moment, so
-/// this tries several times.
+/// Creates a directory and its parents. It retries, because another agent may remove an empty parent at any time.
 pub(crate) fn create_directories(directory: &Path) -> io::Result<()> {
     const MAX_ATTEMPTS: u32 = 1_000;
     for _ in 1..MAX_ATTEMPTS {
@@ -180,9 +179,9 @@ fn create_group(own: &Path, instance: &str) -> Result<PathBuf, CgroupError> {
     }
 }
 
-/// Creates the agent's groups in the slice of its systemd service. Returns `None` if it is no service, or may not write there.
+/// Creates the agent's cgroups in the slice of its systemd service. Returns `None` if it is not a service, or lacks write access.
 ///
-/// Below the service they would keep systemd from starting the next agent: a group that passes controllers on takes no process.
+/// Below the service they would keep systemd from restarting the agent: a cgroup that delegates controllers cannot contain processes.
 fn create_in_slice(own: &Path, instance: &str) -> Option<PathBuf> {
     let slice = own.parent()?;
     if own.extension().is_none_or(|kind| kind != "service") {
@@ -199,8 +198,8 @@ fn create_in_slice(own: &Path, instance: &str) -> Option<PathBuf> {
     Some(directory)
 }
 
-/// Delegates controllers to the agent's groups. In version 2, only a group without processes can do that, so the agent moves into a
-/// subgroup.
+/// Delegates controllers to the agent's cgroups. Because of the "no internal processes" rule of cgroup v2, the agent first moves into a
+/// child cgroup.
 fn delegate(own: &Path, instance: &str) -> Result<PathBuf, CgroupError> {
     let has = fs::read_to_string(own.join("cgroup.controllers")).unwrap_or_default();
     if !["memory", "cpu"].iter().all(|wanted| has.split_whitespace().any(|has| has == *wanted)) {

@@ -6,11 +6,11 @@ pub(crate) const DIRECTORY: &str = "icefield";
 /// The directories of the cgroups that the calling process belongs to.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct OwnCgroups {
-    /// The group in version 2.
+    /// The cgroup in the unified (v2) hierarchy.
     pub(crate) unified: Option<PathBuf>,
-    /// The group in the version 1 hierarchy that has the memory controller.
+    /// The cgroup in the v1 memory hierarchy.
     pub(crate) memory: Option<PathBuf>,
-    /// The group in the version 1 hierarchy that has the CPU controller.
+    /// The cgroup in the v1 CPU hierarchy.
     pub(crate) cpu: Option<PathBuf>,
 }
 

@@ -1,5 +1,4 @@
-//! Memory and CPU limits by cgroups, where this process may create them. Agents limit replicas with them, and
-//! git endpoints builds.
+//! Memory and CPU limits with cgroups, where this process may create them. They limit replicas on agents, and builds on git endpoints.
 //!
 //! Groups are created beneath the agent's own, so that limits of the agent also apply to its replicas:
 //! `OWN/icefield/INSTANCE/REPLICA`. Version 2 is used if its controllers are delegated there, else version 1.

@@ -5,17 +5,17 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::OFlags;
 
-/// Returns the groups in which the kernel kills single processes for want of memory, and not all at once.
+/// Returns the cgroups in which the OOM killer kills single processes rather than the whole group.
 pub fn without_group_oom(groups: &[PathBuf]) -> Vec<PathBuf> {
     let is_single = |group: &&PathBuf| {
-        // Only version 1 has the first file. In version 2, the second one says it.
+        // Only cgroup v1 has the first file. In v2, the second file holds the setting.
         group.join("memory.oom_control").exists()
             || fs::read_to_string(group.join("memory.oom.group")).is_ok_and(|text| text.trim() == "0")
     };
     groups.iter().filter(is_single).cloned().collect()
 }
 
-/// Returns how many processes the kernel has killed in the groups for want of memory. The counter has the same name in both versions.
+/// Returns the number of OOM kills in the cgroups. The counter has the same name in v1 and v2.
 pub fn oom_kills(groups: &[PathBuf]) -> u64 {
     let count = |path: PathBuf| {
         let text = fs::read_to_string(path).ok()?;
@@ -27,9 +27,9 @@ pub fn oom_kills(groups: &[PathBuf]) -> u64 {
     groups.iter().filter_map(of_group).sum()
 }
 
-/// Returns the name and the id of the process that the kernel has killed last in one of the groups, if its log can be read.
+/// Returns the name and PID of the last OOM victim in the cgroups, if the kernel log is readable.
 pub fn last_killed(groups: &[PathBuf]) -> Option<(String, u32)> {
-    /// The largest record of the kernel's log, and the most records that are read.
+    /// The maximum size of a kernel log record, and the maximum number of records to read.
     const MAX_RECORD_BYTES: usize = 8 << 10;
     const MAX_RECORDS: usize = 100_000;
     let flags = i32::try_from(OFlags::NONBLOCK.bits()).unwrap_or_default();

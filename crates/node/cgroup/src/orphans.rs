@@ -6,7 +6,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::oom_kills;
 use super::{with_subgroups};
 
-/// The processes that a program leaves in its cgroups when it has ended.
+/// The processes that remain in a replica's cgroups after its main process has exited.
 #[derive(Debug)]
 pub struct OrphanProcesses {
     groups: Vec<PathBuf>,
@@ -14,12 +14,12 @@ pub struct OrphanProcesses {
 }
 
 impl OrphanProcesses {
-    /// Creates this for a program that has not joined `groups` yet.
+    /// Takes a baseline of the OOM kill count. Call it before the process joins `groups`.
     pub fn new(groups: &[PathBuf]) -> Self {
         Self { groups: groups.to_vec(), kills_before: oom_kills(groups) }
     }
 
-    /// True if the kernel has killed one of the program's processes because memory ran out.
+    /// True if any process was OOM-killed since the baseline.
     pub fn was_oom_killed(&self) -> bool {
         oom_kills(&self.groups) > self.kills_before
     }

@@ -8,16 +8,16 @@ use std::path::{Path, PathBuf};
 use super::group::create_directories;
 use super::hierarchy::{OwnCgroups, own_directories};
 
-/// The most groups within those of a replica that are looked at.
+/// The maximum number of child cgroups that are visited per replica.
 const MAX_SUBGROUPS: usize = 256;
 
-/// True if this machine limits memory by version 1 of cgroups.
+/// True if this machine uses cgroup v1 for memory limits.
 pub fn has_cgroup_v1() -> bool {
     let text = |path: &str| fs::read_to_string(path).unwrap_or_default();
     OwnCgroups::parse(&text("/proc/self/mountinfo"), &text("/proc/self/cgroup")).memory.is_some()
 }
 
-/// Returns the name by which a runtime that this process starts knows the groups of a replica.
+/// Returns a replica's cgroup path as an OCI runtime that this process starts expects it.
 pub fn path_for_runtime(groups: &[PathBuf]) -> Option<PathBuf> {
     let below = relative_path(groups.first()?)?;
     if is_cgroup_v1(groups.first()?) {
@@ -29,7 +29,7 @@ pub fn path_for_runtime(groups: &[PathBuf]) -> Option<PathBuf> {
     Some(Path::new("/").join(group.strip_prefix(mount).ok()?))
 }
 
-/// Creates the groups of a replica in the hierarchies of version 1 in which only a runtime uses them.
+/// Creates a replica's cgroups in the v1 hierarchies that only the OCI runtime uses.
 ///
 /// The runtime would create them too, but it tries only once, and another agent may remove an empty directory above just then. For
 /// systemd's hierarchy runc ignores that failure, and can then never run a command in the container.
@@ -45,7 +45,7 @@ pub fn group_for_monitor(group: &Path) -> io::Result<PathBuf> {
     if is_cgroup_v1(group) {
         return Ok(group.to_owned());
     }
-    // In version 2, a group with limited groups in it can have no processes of its own.
+    // In cgroup v2, a cgroup that delegates controllers cannot contain processes.
     let own = group.join("monitor");
     fs::create_dir_all(&own).map(|()| own)
 }
@@ -109,7 +109,7 @@ pub(crate) fn in_all_hierarchies(group: &Path) -> Vec<PathBuf> {
         .collect()
 }
 
-/// Returns the end of a replica's group: `icefield/INSTANCE/REPLICA`.
+/// Returns the relative part of a replica's cgroup path: `icefield/INSTANCE/REPLICA`.
 fn relative_path(group: &Path) -> Option<PathBuf> {
     Some(group.strip_prefix(group.ancestors().nth(3)?).ok()?.to_owned())
 }

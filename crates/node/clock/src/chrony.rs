@@ -1,4 +1,4 @@
-//! Two requests of chrony's command protocol, version 6: `tracking` and `sources`. Chrony answers them to anybody on its machine.
+//! A client for two requests of chrony's command protocol, version 6: `tracking` and `sources`. Any local user may send them.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -10,7 +10,7 @@ use tokio::time::timeout;
 /// The address at which chrony takes requests. Only root can listen there.
 pub const CHRONY_ADDRESS: &str = "127.0.0.1:323";
 
-/// The time for one request. It is sent up to [`MAX_ATTEMPTS`] times.
+/// The timeout for one request. It is sent up to [`MAX_ATTEMPTS`] times.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(400);
 const MAX_ATTEMPTS: u32 = 3;
 /// The most sources that are asked about.
@@ -25,7 +25,7 @@ const COUNT_SOURCES: Operation = (14, 2);
 const SOURCE: Operation = (15, 3);
 const TRACKING: Operation = (33, 5);
 
-/// The references of a chrony that trusts its own clock or a person's watch. It then claims an error of zero.
+/// The reference IDs of chrony's local and manual modes, in which it claims an error of zero without a real source.
 const LOCAL_REFERENCES: [[u8; 4]; 2] = [[127, 127, 1, 1], *b"MANU"];
 
 /// The state of chrony.
@@ -33,9 +33,9 @@ const LOCAL_REFERENCES: [[u8; 4]; 2] = [[127, 127, 1, 1], *b"MANU"];
 pub(crate) struct Reading {
     /// Its estimate; `None` if it has not synchronised yet.
     pub(crate) tracking: Option<Tracking>,
-    /// True if it follows a source that has answered lately.
+    /// True if the selected source was recently reachable.
     pub(crate) has_source: bool,
-    /// True if it follows no source, because they disagree.
+    /// True if no source is selected, because the sources disagree.
     pub(crate) has_conflict: bool,
 }
 
@@ -71,7 +71,7 @@ pub(crate) async fn read(address: SocketAddr) -> io::Result<Reading> {
         match u16::from_be_bytes(field(&source, 24)) {
             0 => {
                 is_selected = true;
-                // One bit for each of the last polls. Chrony keeps a silent source until it has a better one.
+                // The reachability register has one bit per recent poll. Chrony keeps an unreachable source until it has a better one.
                 is_reachable = u16::from_be_bytes(field(&source, 30)) & 0b1111 != 0;
             }
             2 => has_falseticker = true,

@@ -1,4 +1,4 @@
-//! Makes an error bound and a grade of chrony's responses.
+//! Derives an error bound and a grade from chrony's responses.
 //!
 //! The bound is ClockBound's: |offset| + root dispersion + root delay / 2. Steps of the clock that chrony has not seen yet are
 //! added to it.
@@ -13,9 +13,9 @@ use crate::chrony::{Reading, Tracking};
 
 /// The time between two measurements.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
-/// The time for which the last estimate stands in while chrony restarts.
+/// The time for which the last estimate stays valid while chrony restarts.
 const RESTART_GRACE: Duration = Duration::from_secs(30);
-/// The shortest time for which a clock must be better before its grade is.
+/// The minimum time for which a clock must be better before its grade improves.
 const SETTLING_TIME: Duration = Duration::from_secs(10);
 /// The updates after which chrony has taken a step into account. Its first one may still be from earlier samples.
 const UPDATES_AFTER_STEP: u8 = 2;
@@ -32,13 +32,13 @@ pub(crate) struct Moment {
 }
 
 impl Moment {
-    /// Returns the least by which the wall clock was stepped since `before`.
+    /// Returns a lower bound on how far the wall clock was stepped since `before`.
     fn step_since(&self, before: &Self) -> Duration {
         (self.wall + before.monotonic).abs_diff(before.wall + self.monotonic).saturating_sub(self.took + before.took)
     }
 }
 
-/// The knowledge about one clock.
+/// Estimates the error bound of one clock over time.
 #[derive(Debug, Default)]
 pub(crate) struct Estimator {
     previous: Option<Moment>,
@@ -52,7 +52,7 @@ pub(crate) struct Estimator {
     graded_since: Option<Duration>,
 }
 
-/// Returns the error that a clock can gain within `time`.
+/// Returns the maximum drift within `time`.
 fn drift(time: Duration) -> Duration {
     time.mul_f64(MAX_DRIFT_PPM as f64 / 1e6)
 }
@@ -66,7 +66,7 @@ fn timestamp(wall: Duration) -> Timestamp {
 }
 
 impl Estimator {
-    /// Takes chrony's state, or `None` if it did not answer.
+    /// Updates the estimate with chrony's state, or with `None` if chrony did not respond.
     pub(crate) fn update(&mut self, reading: Option<Reading>, now: Moment) -> ClockReport {
         let state = match &reading {
             None => ClockState::NoDaemon,
@@ -91,7 +91,7 @@ impl Estimator {
         };
         let age = now.monotonic.saturating_sub(at);
         let error = seconds(tracking.offset) + seconds(tracking.distance) + drift(age) + self.steps.0;
-        // The bound grows between two updates of chrony. The grade must not follow that up and down.
+        // The bound grows between chrony's updates. The grade must not flap with it.
         let settling = (seconds(tracking.interval) * 2).clamp(SETTLING_TIME, Duration::from_secs(3_600));
         let graded = self.grade(error + drift(INTERVAL), settling, now);
         report.bound = Some(ClockBound {

@@ -18,18 +18,18 @@ use crate::{chrony, receiver};
 const IDLE_INTERVAL: Duration = Duration::from_secs(6);
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The places by which an agent reaches chrony and the programs of its machine.
+/// The address and paths through which an agent talks to chrony and to ClockBound clients.
 #[derive(Debug, Clone)]
 pub struct ClockConfig {
     /// The address at which chrony takes requests.
     pub chrony: SocketAddr,
-    /// The socket at which chrony takes the time of a receiver.
+    /// The socket of chrony's `SOCK` reference clock, which gets the GNSS receiver's time.
     pub socket: PathBuf,
     /// The file in which the bound is published for ClockBound's clients.
     pub segment: PathBuf,
 }
 
-/// Measures the machine's clock whenever it is asked to.
+/// Measures the machine's clock on demand.
 #[derive(Debug)]
 pub struct ClockMeter {
     chrony: SocketAddr,
@@ -56,7 +56,7 @@ impl ClockMeter {
     }
 }
 
-/// Keeps measuring the machine's clock, publishes its bound, and reads its receiver. Dropping it ends all that.
+/// Background tasks that measure the clock, publish its error bound, and read the GNSS receiver. Dropping it stops them.
 #[derive(Debug)]
 pub struct ClockMonitor {
     report: watch::Receiver<Option<ClockReport>>,

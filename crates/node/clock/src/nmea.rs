@@ -12,22 +12,22 @@ const WEEK_ROLLOVER: i64 = 1_024 * 7 * 86_400 * 1_000_000;
 /// A time before this code was written, in microseconds since 1970: the begin of 2026. Dates are right until August 2045, so a
 /// release should move it forward.
 const PIVOT: i64 = 1_767_225_600 * 1_000_000;
-/// The number of sentences in a row that must agree before the last one counts, and the most by which they may differ.
+/// The number of consecutive sentences that must agree before the last one is used, and their tolerance.
 const MIN_CONSISTENT: u8 = 3;
 const TOLERANCE: u64 = 500_000;
 
-/// The meaning of a sentence.
+/// A parsed RMC sentence.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Sentence {
     /// The receiver's time was this many microseconds ahead of the machine's clock when the sentence arrived.
     Offset(i64),
     /// The receiver sees too few satellites, and only guesses the time.
     NoFix,
-    /// The time does not follow from the sentences before.
+    /// The time is not consistent with the previous sentences.
     Unconfirmed,
 }
 
-/// Reads sentences from bytes that arrive in any pieces.
+/// An incremental parser for NMEA sentences.
 #[derive(Debug, Default)]
 pub(crate) struct SentenceReader {
     /// The sentence so far; empty between sentences.
@@ -44,7 +44,7 @@ impl SentenceReader {
         let mut last = None;
         for &byte in bytes {
             match byte {
-                // This also ends a sentence that has broken off.
+                // This also discards a truncated sentence.
                 b'$' => self.line = vec![byte],
                 b'\r' | b'\n' => {
                     // The library also refuses the 60th second of a minute, which the machine's clock does not have.
@@ -70,7 +70,7 @@ impl SentenceReader {
             self.run.1 = 0;
             return Sentence::NoFix;
         }
-        // A receiver knows the week only within an era, and takes the era from the date of its firmware.
+        // GPS week number rollover: a receiver guesses the 1,024-week era from its firmware date.
         let time = PIVOT + (date.and_time(time).and_utc().timestamp_micros() - PIVOT).rem_euclid(WEEK_ROLLOVER);
         // At ten sentences in a second, the offsets of a frozen receiver would agree with each other.
         if std::mem::replace(&mut self.time, time) == time {

@@ -1,8 +1,8 @@
 //! Compares the rate of a node's clock with that of its server's.
 //!
-//! Leases are lengths of time, so the offset of a clock cannot break them. Its rate can: they allow for a difference of 2 %.
-//! A server reads its clock between the moments at which the node asks and has the response (Cristian, "Probabilistic clock
-//! synchronization", 1989). So delays of the network can hide a difference, but never make one.
+//! Leases are durations, so clock offset cannot break them. Drift can: they tolerate a rate difference of 2 %. A server reads its clock
+//! between the node's request and the response (Cristian, "Probabilistic clock synchronization", 1989), so network delay can hide drift,
+//! but never cause a false alarm.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ struct Exchange {
     server: ServerTime,
 }
 
-/// Watches for a clock that runs away.
+/// Detects excessive clock drift.
 #[derive(Debug, Default)]
 pub struct RateMonitor {
     /// The exchange that rates are counted from, and the one that will take its place.
@@ -60,7 +60,7 @@ impl RateMonitor {
         }
     }
 
-    /// Returns the parts per million by which the node's clock gains, while that is a danger to leases.
+    /// Returns the drift of the node's clock in ppm, while it is large enough to endanger leases.
     pub const fn runaway_ppm(&self) -> Option<i32> {
         self.ppm
     }

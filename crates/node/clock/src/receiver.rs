@@ -18,10 +18,10 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::monitor::{wall};
 use crate::nmea::{Sentence, SentenceReader};
 
-/// The time without a sentence after which the line is opened again, and the pause before that.
+/// The read timeout after which the serial line is reopened, and the delay before reopening it.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The pause after each read. It bounds the work for a line that never rests.
+/// The delay after each read. It bounds the CPU use if the device sends continuously.
 const READ_DELAY: Duration = Duration::from_millis(2);
 /// The directories in which Linux distributions and NixOS install gpsd.
 const GPSD_DIRECTORIES: [&str; 5] =

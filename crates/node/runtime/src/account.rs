@@ -2,7 +2,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-/// The machine's user that a replica's programs run as: its main program and its health checks.
+/// The Unix account that runs a replica's main process and its health checks.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Account {
     /// The login name.
@@ -15,7 +15,7 @@ pub struct Account {
     /// the same, so that nobody else in that group can enter them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<u32>,
-    /// Its groups besides `gid`.
+    /// The supplementary groups.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub groups: Vec<u32>,
     /// The value of `$HOME`.

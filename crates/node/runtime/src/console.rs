@@ -1,11 +1,11 @@
 use std::io::{self, Stdout, Write};
 
-/// The most bytes of a line that are looked at.
+/// The maximum number of bytes that are inspected per line.
 const MAX_LINE_LENGTH: usize = 1_024;
 /// The most messages that are kept.
 const MAX_MESSAGES: usize = 16;
 
-/// The way of a sandbox's output to the log. It notes what the output says about the sandbox itself.
+/// Forwards a sandbox's output to the log, and scans it for readiness, kernel panics and messages from the guest agent.
 pub(crate) struct Console<W = Stdout> {
     log: W,
     /// True for the serial line of a virtual machine, which ends lines with `\r\n` and carries messages.
@@ -23,7 +23,7 @@ pub(crate) struct Console<W = Stdout> {
 }
 
 impl Console {
-    /// The beginning of a line with which Icefield's program in a guest tells the monitor something. Such lines are not logged.
+    /// The prefix of lines that the guest agent sends to the monitor. Such lines are not logged.
     pub(crate) const MESSAGE: &str = "icefield-guest: ";
 }
 
@@ -42,13 +42,13 @@ impl<W: Write> Console<W> {
         }
     }
 
-    /// Treats the output as that of a serial line, and watches for a text in it.
+    /// Treats the output as a serial console, and watches for a readiness marker.
     pub(crate) fn watch_serial(&mut self, ready_marker: Option<String>) {
         self.is_serial = true;
         self.ready_marker = ready_marker;
     }
 
-    /// True if the wanted text has appeared.
+    /// True if the readiness marker has appeared.
     pub(crate) const fn has_ready_marker(&self) -> bool {
         self.has_ready_marker
     }
@@ -90,7 +90,7 @@ impl<W: Write> Console<W> {
         self.forward(&passed);
     }
 
-    /// Passes on the beginning of a line that will never end.
+    /// Flushes an unterminated line.
     pub(super) fn flush(&mut self) {
         let held = std::mem::take(&mut self.held);
         self.forward(&held);

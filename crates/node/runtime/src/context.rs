@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::io;
 
-/// Adds to an error what was being done.
+/// Adds the failed operation to an error.
 pub(crate) trait Context<T> {
     /// Turns an error into `cannot WHAT: ERROR`.
     fn context(self, what: impl Display) -> io::Result<T>;

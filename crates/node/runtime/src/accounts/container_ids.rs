@@ -8,7 +8,7 @@ use super::uids::{UidError, owners};
 use crate::data::{DataDir};
 use crate::data::record::{self, Durability};
 
-/// The range of a node's user and group IDs to which the containers of one namespace are mapped.
+/// The range of host UIDs and GIDs to which the containers of one namespace are mapped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ContainerIds {

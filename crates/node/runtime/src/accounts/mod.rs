@@ -1,4 +1,4 @@
-//! The machine's users that services run as.
+//! The Unix users that services run as.
 
 mod container_ids;
 mod uids;
@@ -22,7 +22,7 @@ use crate::{Account, StartError};
 /// The user that owns the sockets of requests which the agent makes for a tenant.
 pub const TENANT_REQUESTS_UID: u32 = *SERVICE_UIDS.start() - 1;
 
-/// The machine's users that an agent runs services as.
+/// The policy for choosing the Unix user of a service.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum ServiceUsers {
     /// All services run as the agent's user. An agent that is not root has no choice.
@@ -59,7 +59,7 @@ impl Accounts {
     /// Checks that services with their own users can reach their directories.
     ///
     /// # Errors
-    /// They cannot.
+    /// Service users cannot traverse the path to the data directory.
     fn check_access(&self) -> Result<(), InaccessibleDirectory> {
         match inaccessible_ancestor(self.dirs.root()) {
             Some(directory) if matches!(self.users, ServiceUsers::Own { .. }) => {
@@ -155,7 +155,7 @@ impl Accounts {
         }
     }
 
-    /// True if the agent can give services the settings that only root can give.
+    /// True if the agent can apply process settings that require root.
     pub fn is_privileged(&self) -> bool {
         self.users != ServiceUsers::Agent
     }
@@ -183,8 +183,7 @@ impl Accounts {
         drivers
     }
 
-    /// Returns a message about a replica that runs as another user than its service names, or without settings that only root can
-    /// give it.
+    /// Returns a warning if a replica runs as a different user than declared, or without settings that require root.
     pub fn message(&self, unit: &Unit) -> Option<String> {
         if self.users != ServiceUsers::Agent {
             return None;
@@ -201,7 +200,7 @@ impl Accounts {
     }
 }
 
-/// The error for a directory on the way to the agent's data directory that the users of services cannot pass through.
+/// The error for a directory on the path to the data directory that service users cannot traverse.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "permission denied: service users cannot traverse {directory}; run `chmod o+x {directory}`, or start the agent with another \
@@ -209,7 +208,7 @@ impl Accounts {
 )]
 pub struct InaccessibleDirectory(PathBuf);
 
-/// True if `number` is in the range for services' own users.
+/// True if `number` is in the range of per-service UIDs.
 pub fn is_service_uid(number: u32) -> bool {
     SERVICE_UIDS.contains(&number)
 }

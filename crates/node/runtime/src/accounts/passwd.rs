@@ -41,13 +41,13 @@ impl Passwd {
         Some(account)
     }
 
-    /// Returns the number of a group. One that was given by number need not be listed.
+    /// Returns a group's GID. A numeric group need not be listed.
     pub(super) fn group(&self, group: &SystemGroup) -> Option<u32> {
         let named = || self.listed_groups().find(|(name, _)| *name == group.as_str()).map(|(_, number)| number);
         group.number().or_else(named)
     }
 
-    /// Returns the name and the number of each listed group.
+    /// Returns the name and GID of each listed group.
     pub(super) fn listed_groups(&self) -> impl Iterator<Item = (&str, u32)> {
         self.groups.lines().filter_map(|line| {
             let mut fields = line.split(':');
@@ -55,7 +55,7 @@ impl Passwd {
         })
     }
 
-    /// True if a user or a group has this number.
+    /// True if this UID or GID is in use.
     pub(super) fn has_id(&self, number: u32) -> bool {
         let field = |line: &str| line.split(':').nth(2)?.parse::<u32>().ok();
         self.users.lines().chain(self.groups.lines()).filter_map(field).any(|taken| taken == number)

@@ -1,4 +1,4 @@
-//! The groups and capabilities that services ask for, and the operator's permission for them.
+//! Checks the groups and capabilities that services request against the operator's allowlist.
 
 use std::collections::BTreeSet;
 
@@ -44,8 +44,7 @@ pub(super) fn grant(
     }
 }
 
-/// Returns the numbers of the groups that services may be in: those that are allowed themselves, and those of allowed users.
-/// The groups of services' own users are not among them.
+/// Returns the GIDs that services may use: allowed groups, and the groups of allowed users. Per-service groups are excluded.
 pub(super) fn groups(allowed: &[Privilege], passwd: &Passwd) -> BTreeSet<u32> {
     let of = |privilege: &Privilege| match privilege {
         Privilege::User(user) => {

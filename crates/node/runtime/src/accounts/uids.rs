@@ -10,26 +10,26 @@ use super::passwd::Passwd;
 use crate::data::DataDir;
 use crate::data::record::{self, Durability, RecordError};
 
-/// The range for the user and group numbers of services.
+/// The range of per-service UIDs and GIDs.
 ///
 /// It lies above the 16-bit numbers and below 100000, where distributions begin with the numbers of containers (`/etc/subuid`).
 /// systemd leaves everything from 65536 to 524287 free (<https://systemd.io/UIDS-GIDS>), and Nomad takes its own numbers from 80000
 /// on.
 pub const SERVICE_UIDS: RangeInclusive<u32> = 70_000..=79_999;
 
-/// The user number of each service on this node.
+/// Allocates a UID to each service on this node.
 ///
-/// A service keeps its number as long as the agent's directory exists, so no other service can access the files that it leaves behind.
+/// A service keeps its UID as long as the data directory exists, so no other service can access the files that it leaves behind.
 #[derive(Debug)]
 pub(super) struct UidAllocator {
     dirs: DataDir,
     known: BTreeMap<ServiceName, u32>,
-    /// Numbers that own files in the agent's directory, but belong to no known service.
+    /// UIDs that own files in the data directory, but belong to no known service.
     unknown: BTreeSet<u32>,
 }
 
 impl UidAllocator {
-    /// Reads the numbers that the previous agent recorded.
+    /// Loads the persisted allocations.
     pub(super) fn open(dirs: &DataDir) -> Self {
         let read = record::read::<BTreeMap<ServiceName, u32>>(&dirs.users()).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot read the UID allocations; services may get new UIDs, and their directories new owners");
@@ -42,10 +42,10 @@ impl UidAllocator {
         Self { dirs: dirs.clone(), unknown: unknown.collect(), known }
     }
 
-    /// Returns the number of `service`. A new number is on disk before this returns.
+    /// Returns the UID of `service`. A new allocation is persisted before this returns.
     ///
-    /// It is derived from the service's name, unless another service on this node has that number. So a service mostly has the same
-    /// number on all nodes, which volumes that several nodes share depend on.
+    /// The UID is derived from the service's name, unless it collides with another service on this node. So a service usually has the same
+    /// UID on all nodes, which shared volumes rely on.
     ///
     /// # Errors
     /// All numbers are taken, or the new one cannot be written to disk.
@@ -86,7 +86,7 @@ impl UidAllocator {
     }
 }
 
-/// An error of choosing a service's user number.
+/// An error while allocating a UID.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum UidError {
     #[error("no service UIDs are left on this node")]

@@ -42,7 +42,7 @@ impl Access {
         }
     }
 
-    /// Ensures that a directory on the way to the replica's files exists. Users may pass through it, but not list it.
+    /// Ensures that a parent directory of the replica's files exists. Users may traverse it, but not list it.
     pub fn ensure_traversable(self, directory: &Path) -> io::Result<()> {
         self.create(directory, 0o710, 0o711)
     }
@@ -110,7 +110,7 @@ pub fn open_paths(dirs: &DataDir, id: &ReplicaId, access: Access) -> Result<(), 
     Ok(())
 }
 
-/// An error of opening a replica's directory to the replica's user.
+/// An error while granting a replica's user access to its directory.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot give the service's user access to {}: {source}", directory.display())]
 pub struct AccessError {

@@ -34,7 +34,7 @@ impl DiskMonitor {
     }
 }
 
-/// The bytes that a fast disk can write in a second. The more of them are free, the later the next check can be.
+/// The assumed maximum write rate, in bytes per second. The more space is free, the later the next check can be.
 const MAX_WRITE_RATE: u64 = 1 << 30;
 
 /// The bounds of the time between two checks.
@@ -76,7 +76,7 @@ fn check(directory: &Path, was_full: bool) -> std::io::Result<(u64, Option<FullD
     Ok((free, is_full(free, size, was_full).then(|| FullDisk::new(free, directory))))
 }
 
-/// Returns true if the disk that contains `directory` has so little room that old releases should be deleted.
+/// Returns true if the disk that contains `directory` is so low on space that old releases should be garbage-collected.
 pub fn is_under_pressure(directory: &Path) -> bool {
     free_under_pressure(directory).is_some()
 }
@@ -105,7 +105,7 @@ impl Space {
     }
 }
 
-/// Returns true if a disk counts as full. One that `was_full` needs half as much free space again, so that its state does not flap.
+/// Returns true if a disk counts as full. One that `was_full` needs 50 % more free space to recover, so that the state does not flap.
 fn is_full(free: u64, size: u64, was_full: bool) -> bool {
     let low = LOW_SPACE_BYTES.min(size / 20);
     free < if was_full { low + low / 2 } else { low }

@@ -1,4 +1,4 @@
-//! The directory in memory for secrets.
+//! The tmpfs directory for secrets.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -12,7 +12,7 @@ use rustix::process::geteuid;
 
 use crate::data::{DataDir, access};
 
-/// The usual places of file systems in memory.
+/// The usual tmpfs mount points.
 pub(crate) const TMPFS_PATHS: [&str; 2] = ["/run", "/dev/shm"];
 
 /// The types that `statfs` reports for file systems that keep nothing on disk: tmpfs and ramfs.
@@ -38,7 +38,7 @@ fn open_within(dirs: &DataDir, in_memory: &[&str], on_disk: bool) -> Result<(), 
         if is_ours(&target) && is_in_memory(&target) {
             return Ok(());
         }
-        // After a restart of the machine, the link leads nowhere.
+        // After a reboot, the symlink is dangling.
         fs::remove_file(&path).map_err(fail)?;
     }
     let is_there = fs::symlink_metadata(&path).is_ok();
@@ -63,7 +63,7 @@ fn open_within(dirs: &DataDir, in_memory: &[&str], on_disk: bool) -> Result<(), 
     Err(PrivateDirectoryError::NoTmpfs { tried: in_memory.join(" nor "), path })
 }
 
-/// An error of providing the directory for secrets.
+/// An error while setting up the secrets directory.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum PrivateDirectoryError {
@@ -127,8 +127,8 @@ fn create(directory: &Path) -> io::Result<()> {
     }
 }
 
-/// True if it is a directory of this agent that nobody else can list or write to. Other users may have created one with its name where
-/// everybody can write.
+/// True if the directory belongs to this agent and nobody else can list or write it. Another user may have pre-created it in a
+/// world-writable location.
 fn is_ours(directory: &Path) -> bool {
     let found = fs::symlink_metadata(directory);
     found.is_ok_and(|found| found.is_dir() && found.uid() == geteuid().as_raw() && found.mode() & 0o066 == 0)

@@ -7,7 +7,7 @@ pub use icefield_fs::Durability;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-/// An error of a file that holds a record.
+/// An error while reading or writing a record.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum RecordError {
@@ -29,14 +29,14 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> Result<Option<T>, RecordError> 
     serde_json::from_slice(&bytes).map(Some).map_err(|source| RecordError::Corrupt { path: path.into(), source })
 }
 
-/// Writes a record to `path`. A reader sees the previous record or this one, never a part.
+/// Atomically writes a record to `path`.
 ///
 /// Only the owner may read it: records contain environments, and those may contain secrets.
 pub fn write<T: Serialize>(path: &Path, value: &T, durability: Durability) -> Result<(), RecordError> {
     replace(path, value, durability, 0o600).map_err(|source| RecordError::Unwritable { path: path.into(), source })
 }
 
-/// Writes a record like [`write()`], but everybody may read it.
+/// Like [`write()`], but the file is world-readable.
 pub fn publish<T: Serialize>(path: &Path, value: &T) -> Result<(), RecordError> {
     replace(path, value, Durability::ThisBoot, 0o644)
         .map_err(|source| RecordError::Unwritable { path: path.into(), source })

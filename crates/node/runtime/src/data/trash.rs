@@ -20,7 +20,7 @@ pub fn discard_writable(dirs: &DataDir, id: &ReplicaId) {
     }
 }
 
-/// Removes a directory from its place at once. One that does not exist is no error.
+/// Moves a directory to the trash. A missing directory is not an error.
 fn discard(dirs: &DataDir, directory: &Path) -> io::Result<()> {
     match fs::remove_dir(directory) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {}

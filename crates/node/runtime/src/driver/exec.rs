@@ -20,8 +20,8 @@ impl Driver for ExecDriver {
     }
 }
 
-/// Finds the program of a unit's command. `own_path` comes before the node's `PATH`. Relative paths begin in `directory`, where the
-/// program also starts.
+/// Resolves the executable of a unit's command. `own_path` is searched before the node's `PATH`. Relative paths are resolved against
+/// `directory`, which is also the working directory.
 pub(super) fn program(
     host: &DriverHost,
     launch: &Launch<'_>,
@@ -43,7 +43,7 @@ pub(super) fn program(
     Ok(ProgramSpec { program, arguments, environment, directory })
 }
 
-/// Returns the words of a command with the values of the replica's variables.
+/// Expands the replica's variables in the arguments of a command.
 pub(super) fn expanded(launch: &Launch<'_>, words: &[String]) -> Result<Vec<String>, StartError> {
     let lookup = |name: &str| launch.variables.get(name).cloned();
     expand_all(words, &lookup).map_err(|error| StartError::permanent(format!("invalid command: {error}")))

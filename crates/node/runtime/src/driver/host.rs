@@ -23,7 +23,7 @@ pub struct GuestConfig {
     pub no_kvm: bool,
 }
 
-/// The facts about a machine and its agent that drivers need.
+/// The host and agent settings that drivers need.
 #[derive(Debug)]
 pub struct DriverHost {
     /// The agent's data directory.
@@ -46,7 +46,7 @@ pub struct DriverHost {
     pub kernel: Option<HostFile>,
     /// The initrd for that kernel.
     pub initrd: Option<HostFile>,
-    /// The agent's own program, which also runs in guests.
+    /// The agent's own executable, which also runs in guests as the guest agent.
     pub program: Option<HostFile>,
     /// The group that may use KVM, if virtual machines use it.
     pub kvm: Option<u32>,
@@ -56,7 +56,7 @@ pub struct DriverHost {
 #[derive(Debug, Clone)]
 pub struct HostFile {
     pub(crate) path: PathBuf,
-    /// A short text that changes with the file.
+    /// A fingerprint that changes with the file.
     pub version: String,
 }
 

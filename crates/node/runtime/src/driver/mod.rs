@@ -68,8 +68,8 @@ pub trait Driver: Sync {
         true
     }
 
-    /// Does the slow work that all replicas of a sandboxed unit share, such as unpacking an image. The unit's packages and closures
-    /// are there. It blocks, is never called twice at once, and must be quick if the work has been done.
+    /// Does the slow work that all replicas of a sandboxed unit share, such as unpacking an image. The unit's packages and closures are
+    /// present. It blocks, never runs concurrently, and must be fast if the work is already done.
     fn prepare(&self, _host: &DriverHost, _unit: &Unit, _system: &str) -> io::Result<()> {
         Ok(())
     }
@@ -82,20 +82,20 @@ pub trait Driver: Sync {
     /// Returns everything that [`Self::start`] needs for one run.
     fn build_spec(&self, host: &DriverHost, launch: &Launch<'_>) -> Result<DriverSpec, StartError>;
 
-    /// Becomes the program, or stands for it until it has ended. `supervisor` is the id of the parent process.
+    /// Execs the workload, or monitors it until it exits. `supervisor` is the parent's PID.
     fn start(&self, spec: &LaunchSpec, dirs: &ReplicaDir, supervisor: &str) -> Result<(), ExecError> {
         Err(exec_program(spec, dirs, supervisor))
     }
 
-    /// Does a task in the surroundings of a running replica, with the streams of this process. Returns the exit status.
+    /// Runs a task in the execution context of a running replica, with this process's stdio. Returns the exit status.
     fn exec(&self, spec: &LaunchSpec, dirs: &ReplicaDir, task: &Task) -> i32 {
         run_task(spec, dirs, task)
     }
 
-    /// Removes what a run has left besides processes, however it has ended. It blocks, and may be called again.
+    /// Cleans up a run's resources other than processes, however it exited. It blocks, and must be idempotent.
     fn clean_up(&self, _order: &LaunchSpec, _home: &ReplicaDir) {}
 
-    /// Removes the results of [`Self::prepare`] whose packages are gone. It blocks, and is never called beside that.
+    /// Removes the results of [`Self::prepare`] whose packages are gone. It blocks, and never runs concurrently with `prepare`.
     fn prune(&self, _host: &DriverHost) {}
 
     /// Removes everything that the driver has on the machine, when no replica runs any more. It blocks.
@@ -142,7 +142,7 @@ impl Launch<'_> {
     }
 }
 
-/// A driver's part of the order for a run.
+/// The driver-specific part of a launch spec.
 #[derive(Debug)]
 pub struct DriverSpec {
     /// The process to execute. For a sandbox, only its environment counts.

@@ -4,7 +4,7 @@ use super::{Driver, DriverHost, DriverSpec, Launch};
 use crate::StartError;
 use crate::launch::ProgramSpec;
 
-/// Runs a proxy, which is a part of the agent's own program.
+/// Runs the proxy that is built into the agent's executable.
 pub(super) enum ProxyDriver {
     Gateway,
     Mesh,
@@ -34,7 +34,7 @@ impl Driver for ProxyDriver {
         if matches!(self, Self::Gateway) {
             arguments.push(format!("--memory={}", launch.unit.memory.get()));
         }
-        // A shim starts it, which is the same program. The service's user may have no access to the directory that this is in.
+        // The shim that starts it is the same executable. The service's user may have no access to its real path.
         let program = "/proc/self/exe".into();
         let environment = host.environment(launch.variables);
         Ok(ProgramSpec { program, arguments, environment, directory: launch.dirs.work() }.into())

@@ -7,7 +7,7 @@ use rustix::time::{ClockId, clock_gettime};
 /// The CPU time for one search. It runs on the agent's loop, and chains of symlinks make a single lookup take milliseconds.
 const SEARCH_BUDGET: Duration = Duration::from_millis(50);
 
-/// Finds the file of a program. A name with a slash is relative to `workdir`. Any other name is searched in `path`, as by a shell.
+/// Finds an executable. A name with a slash is relative to `workdir`. Any other name is searched in `path`, as a shell would.
 pub fn find_executable(name: &str, path: &str, workdir: &Path) -> Result<PathBuf, ExecutableNotFound> {
     if name.contains('/') {
         let file = workdir.join(name);
@@ -33,7 +33,7 @@ pub fn find_executable(name: &str, path: &str, workdir: &Path) -> Result<PathBuf
     Err(ExecutableNotFound::NotInPath { name: name.into(), path: path.into() })
 }
 
-/// The reason why a program was not found.
+/// The reason why an executable was not found.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum ExecutableNotFound {

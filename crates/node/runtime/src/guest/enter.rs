@@ -16,7 +16,7 @@ use crate::launch::{pack, unpack};
 /// The search path of an image that has none.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Does a task with the root, the user and the variables of the replica. Returns the exit status, unless it becomes a program.
+/// Runs a task with the replica's root, user and environment. Returns the exit status, unless it execs.
 pub(super) fn enter(task: GuestTask) -> io::Result<i32> {
     let spec = read_spec()?;
     setsid()?;
@@ -27,7 +27,7 @@ pub(super) fn enter(task: GuestTask) -> io::Result<i32> {
     let join = || spec.program.as_ref().map(join_image).transpose();
     match task {
         GuestTask::Program => {
-            // The copy closes when the program runs; see `init::start`.
+            // The duplicate is closed on exec; see `init::start`.
             let mut errors = File::from(io::stdin().as_fd().try_clone_to_owned()?);
             let arguments = spec.program.as_ref().map_or(&[][..], |program| &program.arguments);
             let Err(error) = join().and_then(|user| exec_program(&spec, user, arguments, Stdio::null()));
@@ -41,9 +41,9 @@ pub(super) fn enter(task: GuestTask) -> io::Result<i32> {
     }
 }
 
-/// Sends a signal to all processes but the first and this one.
+/// Sends a signal to all processes except PID 1 and this one.
 pub(super) fn signal_all(signal: Signal) {
-    // For `kill`, the group with the number 1 stands for all.
+    // This is `kill(-1)`, which signals all processes.
     let _ = kill_process_group(Pid::INIT, signal);
 }
 

@@ -2,7 +2,7 @@ use std::io::{self, Read, Write};
 
 /// The most bytes of a stream in one frame.
 pub(crate) const CHUNK_SIZE: usize = 32 << 10;
-/// The most bytes in any frame. Linux passes no longer argument to a program.
+/// The maximum frame size in bytes, which is also Linux's limit for one argument.
 const MAX_MESSAGE_BYTES: usize = 128 << 10;
 
 /// A message between a node and `guest serve`: a byte for its kind, four for its length (big-endian), and its content.

@@ -37,9 +37,9 @@ pub(super) fn first_process() -> io::Result<i32> {
     }
 }
 
-/// Runs the image's program, and tells the monitor about it. The monitor then ends the machine.
+/// Runs the image's command, and reports its status to the monitor, which then stops the VM.
 pub(super) fn run_image() -> io::Result<i32> {
-    // The kernel must take the program, and not this process, when memory runs out.
+    // The OOM killer must pick the workload rather than this process.
     fs::write("/proc/self/oom_score_adj", "-1000")?;
     let end =
         run_program().unwrap_or_else(|error| GuestMessage::Failed(format!("{error:.400}", error = error.to_string())));
@@ -81,7 +81,7 @@ fn run_program() -> io::Result<GuestMessage> {
     })
 }
 
-/// Starts the program. Its standard input is a pipe that closes when the program runs, or carries the reason why it does not.
+/// Starts the workload. Its stdin is a pipe that closes on a successful exec, or carries the error.
 fn start(output: io::PipeWriter) -> io::Result<Child> {
     let (errors, sender) = io::pipe()?;
     let child = enter_command(&GuestTask::Program)?.stdin(sender).stdout(output.try_clone()?).stderr(output).spawn()?;
@@ -106,7 +106,7 @@ fn notify_monitor(message: &GuestMessage) -> io::Result<()> {
     writeln!(io::stdout(), "{}{}", Console::MESSAGE, serde_json::to_string(message)?)
 }
 
-/// Waits until the disk with the identity is not blank. The kernel forgets what it has read when the disk is closed.
+/// Waits until the identity disk is no longer blank. The kernel drops its page cache when the device is closed.
 fn await_identity() -> io::Result<()> {
     let disk = identity_disk()?;
     let is_blank = || {
@@ -122,7 +122,7 @@ fn await_identity() -> io::Result<()> {
     Ok(())
 }
 
-/// Gives this guest other random numbers than all others from the same snapshot, and the present time.
+/// Reseeds the RNG, so that guests from the same snapshot diverge, and sets the clock.
 #[expect(unsafe_code, reason = "no library offers this request to the kernel")]
 fn reseed_after_restore(seed: &[u8], now: Timestamp) -> io::Result<()> {
     const RNDRESEEDCRNG: Opcode = opcode::none(b'R', 0x07);
@@ -173,7 +173,7 @@ fn mount_within(spec: &GuestSpec, program: &GuestProgram) -> io::Result<()> {
     spec.disks.iter().try_for_each(|disk| mount_disk(disk, Some((user.uid, user.gid))))?;
     for name in ["resolv.conf", "hosts"] {
         let target = Path::new("/etc").join(name);
-        // It may be a link that leads nowhere.
+        // It may be a dangling symlink.
         let _ = fs::remove_file(&target);
         bind(&Path::new(IDENTITY).join(name), &target)?;
     }
@@ -185,7 +185,7 @@ fn mount_within(spec: &GuestSpec, program: &GuestProgram) -> io::Result<()> {
     Ok(())
 }
 
-/// Shows a file or directory at `to`, which is created if necessary.
+/// Bind-mounts a file or directory at `to`, which is created if necessary.
 fn bind(from: &Path, to: &Path) -> io::Result<()> {
     let bound = if from.is_dir() {
         create_directory(to)?;

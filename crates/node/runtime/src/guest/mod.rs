@@ -1,4 +1,4 @@
-//! Icefield's part within a virtual machine. The agent's own program runs there, from a read-only disk.
+//! The guest agent, which runs inside a virtual machine. It is the agent's own executable, on a read-only disk.
 //!
 //! - `guest setup` unpacks the identity to `/run/icefield`, and sets up the host name, the network and the volumes.
 //! - `guest serve` does what the node asks for through a forwarded port: commands, health checks, copies, new files.
@@ -89,7 +89,7 @@ pub(crate) struct GuestProgram {
     pub(crate) binds: Vec<(String, String)>,
 }
 
-/// A line on the console with which the init tells the monitor something.
+/// A console line with which the guest's init reports to the monitor.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum GuestMessage {
     /// The identity is blank, so this is the moment for a snapshot.
@@ -98,14 +98,14 @@ pub(crate) enum GuestMessage {
     Ready,
     /// The program cannot be started, for this reason.
     Failed(String),
-    /// The program has ended, and the volumes are written.
+    /// The workload has exited, and the volumes are synced.
     Exited(i32),
     Signalled(i32),
     OutOfMemory,
 }
 
 impl GuestMessage {
-    /// Returns the end of a run, if this tells of one. `memory` is that of the guest.
+    /// Returns the run's outcome, if this message reports one. `memory` is the guest's memory size.
     pub(crate) fn outcome(self, memory: Bytes) -> Option<Outcome> {
         match self {
             Self::Waiting | Self::Ready => None,
@@ -128,7 +128,7 @@ pub(crate) struct GuestRequest {
 pub(crate) enum GuestAction {
     /// Does a task. A terminal has its rows and columns, and its type.
     Run { task: GuestTask, terminal: Option<([u16; 2], Option<String>)> },
-    /// Asks the image's program to end.
+    /// Sends the workload its stop signal.
     Stop,
     /// Replaces files by those of the archive in the input, then sends the image's program a signal.
     Update { signal: Option<i32> },

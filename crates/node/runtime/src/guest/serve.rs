@@ -26,13 +26,13 @@ use crate::network::GUEST_ADDRESS;
 use crate::network::resolver::Resolver;
 use crate::process::signal_number;
 
-/// The most connections at once, and the time in which each must have shown its token.
+/// The maximum number of concurrent connections, and the timeout for each to authenticate.
 const MAX_CONNECTIONS: usize = 128;
 const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
-/// The time for which output is awaited from processes that a command has left.
+/// The time to wait for output from a command's orphaned children.
 const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Does what the node asks for.
+/// Serves the node's requests.
 pub(super) struct Server {
     listener: TcpListener,
     shared: Arc<Shared>,
@@ -61,7 +61,7 @@ impl Server {
         self.shared.program.get_or_init(|| program);
     }
 
-    /// Answers requests for ever.
+    /// Serves requests forever.
     pub(super) fn accept(self) -> io::Result<i32> {
         loop {
             let Ok((stream, _)) = self.listener.accept() else {
@@ -84,7 +84,7 @@ impl Shared {
         stream.set_read_timeout(Some(AUTH_TIMEOUT))?;
         let Frame::Request(request) = Frame::read(&mut stream)? else { return Ok(()) };
         let GuestRequest { token, action } = serde_json::from_slice(&request)?;
-        // The time for comparing hashes tells nothing about the token.
+        // Comparing hashes avoids a timing side channel.
         if Hash::of(token.as_bytes()) != Hash::of(self.spec.token.as_bytes()) {
             return Ok(());
         }
@@ -171,7 +171,7 @@ fn run(stream: TcpStream, task: &GuestTask, terminal: Option<([u16; 2], Option<S
     stream.shutdown(Shutdown::Write)
 }
 
-/// Waits until the outputs have ended, or have been silent for a while. They report when they begin and end to send a piece.
+/// Waits until the outputs reach EOF or have been idle for a while. They report when they start and finish sending a chunk.
 fn await_output(copied: &mpsc::Receiver<bool>) {
     let mut sending = 0_i32;
     loop {

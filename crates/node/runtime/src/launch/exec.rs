@@ -22,7 +22,7 @@ pub(crate) fn die_with_parent(parent: &str) -> bool {
         && getppid().is_some_and(|pid| pid.as_raw_nonzero().to_string() == parent)
 }
 
-/// Executes the program. Only returns if that fails.
+/// Execs the replica's command. Returns only on failure.
 pub(crate) fn exec_program(spec: &LaunchSpec, dirs: &ReplicaDir, parent: &str) -> ExecError {
     if let Err(error) = join_cgroups(spec) {
         return error;
@@ -36,7 +36,7 @@ pub(crate) fn exec_program(spec: &LaunchSpec, dirs: &ReplicaDir, parent: &str) -
     if let Err(error) = apply_context(spec, dirs) {
         return error;
     }
-    // The kernel drops the request when a process changes its user.
+    // The kernel clears the parent-death signal when a process changes its UID.
     if !die_with_parent(parent) {
         return ExecError::NoSupervisor;
     }
@@ -77,7 +77,7 @@ pub(super) fn join_cgroups(spec: &LaunchSpec) -> Result<(), ExecError> {
     spec.groups.iter().try_for_each(|group| join_cgroup(group))
 }
 
-/// Moves this process under the limits of the replica, and leaves room for the groups of a container.
+/// Moves this process under the replica's limits, in a way that still allows child cgroups for the container.
 pub(crate) fn join_beside_container(spec: &LaunchSpec) -> Result<(), ExecError> {
     for group in &spec.groups {
         let own = group_for_monitor(group).map_err(|source| ExecError::JoinCgroup { group: group.clone(), source })?;
@@ -94,7 +94,7 @@ fn join_cgroup(group: &Path) -> Result<(), ExecError> {
     std::fs::write(file, "0").map_err(|source| ExecError::JoinCgroup { group: group.to_owned(), source })
 }
 
-/// Something that is done beside a running replica.
+/// An `exec` or `cp` operation in a running replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Task {
     /// Runs a program with these arguments.
@@ -123,7 +123,7 @@ pub(crate) fn run_task(spec: &LaunchSpec, dirs: &ReplicaDir, task: &Task) -> i32
     }
 }
 
-/// Reads the replica's order.
+/// Reads the replica's launch spec.
 pub fn read_spec(dirs: &ReplicaDir) -> Result<LaunchSpec, ExecError> {
     record::read(&dirs.run())?.ok_or_else(|| ExecError::NoLaunchSpec(dirs.run()))
 }

@@ -14,7 +14,7 @@ use super::mount_namespace::{set_up_mount_namespace};
 use super::privileges::{switch_user};
 use crate::data::{ReplicaDir};
 
-/// The surroundings of a replica's programs besides their user, as [`icefield_spec::ProcessSettings`] declares them.
+/// The execution context of a replica's processes, apart from their user, as declared by [`icefield_spec::ProcessSettings`].
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct ExecContext {
@@ -36,8 +36,8 @@ pub struct ExecContext {
 }
 
 impl ExecContext {
-    /// Returns the surroundings of a replica with these `variables`, whose volumes are directories of `volumes`. If `is_privileged` is false,
-    /// it has none that only root can give.
+    /// Builds the execution context of a replica with these `variables` and volume directories. Unless `is_privileged`, settings that
+    /// require root are omitted.
     ///
     /// # Errors
     /// The working directory refers to an unknown variable.
@@ -92,19 +92,20 @@ impl ExecContext {
         self.workdir.as_deref()
     }
 
-    /// Applies what every process may do to itself. Root could exceed the agent's own limits, but those are the operator's.
+    /// Applies the settings that need no privileges. Root could exceed the agent's own rlimits, but the operator has set those as the
+    /// ceiling.
     fn apply(&self) -> Result<(), ExecError> {
         self.limits.iter().try_for_each(|(resource, limit)| check_limit(*resource, *limit))?;
         self.apply_without_ceiling()
     }
 
-    /// Applies the same, with limits that may be higher than those of this process.
+    /// Like [`Self::apply`], but rlimits may exceed those of this process.
     pub(crate) fn apply_without_ceiling(&self) -> Result<(), ExecError> {
         if let Some(mode) = self.umask {
             umask(Mode::from_raw_mode(mode.bits()));
         }
         if self.nice > 0 {
-            // An agent that already gives way to others cannot give more than it has.
+            // A replica never gets a lower nice value than the agent.
             let nice = getpriority_process(None).map_or(self.nice.into(), |own| own.max(self.nice.into()));
             setpriority_process(None, nice).map_err(|error| ExecError::Nice(error.into()))?;
         }

@@ -5,7 +5,7 @@ use icefield_spec::{Limit, LimitedResource};
 
 use crate::data::record::RecordError;
 
-/// The reason why a process could not become a program of a replica. `user` is the text of `LaunchSpec::user_suffix`.
+/// An error between fork and exec of a replica's process. `user` is the result of `LaunchSpec::user_suffix`.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum ExecError {

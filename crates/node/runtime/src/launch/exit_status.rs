@@ -1,6 +1,6 @@
 use std::io::{self, Write as _};
 
-/// The exit status of a process that could not become its program. Shells use the same.
+/// The exit status after a failed exec, as in shells.
 pub(crate) const NOT_EXECUTED: i32 = 127;
 
 /// The exit status of a supervisor that could not do its work.

@@ -26,7 +26,7 @@ fn is_zero(number: &u64) -> bool {
 }
 
 impl Incarnation {
-    /// Returns what `plan` wants `replica` to run as.
+    /// Returns the desired incarnation of `replica`.
     pub fn of(plan: &NodeConfig, replica: &PlannedReplica) -> Self {
         Self {
             revision: replica.revision,
@@ -37,7 +37,7 @@ impl Incarnation {
         }
     }
 
-    /// True if the plan still wants the replica to run as this.
+    /// True if this is still the replica's desired incarnation.
     pub fn is_of(&self, plan: &NodeConfig, replica: &PlannedReplica) -> bool {
         self.revision == replica.revision
             && self.ports == replica.ports

@@ -1,7 +1,6 @@
-//! The view that a replica's programs have of the file system, if it differs from the machine's.
+//! The mount namespace of a replica's processes, if they need one.
 //!
-//! Each process that becomes a program of the replica makes the same mounts in a namespace of its own, so that they are gone when the
-//! process is.
+//! Each process of the replica sets up the same mounts in its own namespace before exec, so they disappear when it exits.
 
 use std::ffi::OsString;
 use std::fs;
@@ -23,10 +22,10 @@ use crate::data::ReplicaDir;
 /// The directories that a private `/tmp` replaces.
 const TMP_DIRS: [&str; 2] = ["/tmp", "/var/tmp"];
 
-/// The directories of the kernel, which stay as they are in a read-only root.
+/// The kernel's pseudo file systems, which are exempt from a read-only root.
 const KERNEL_DIRS: [&str; 3] = ["/dev", "/proc", "/sys"];
 
-/// Shows this process and its children the file system as the replica's programs see it.
+/// Sets up the replica's mounts for this process and its children.
 pub(super) fn set_up_mount_namespace(spec: &LaunchSpec, dirs: &ReplicaDir) -> Result<(), ExecError> {
     let names = spec.account.as_ref().filter(|account| !account.is_root()).and_then(|account| account.names.as_ref());
     let exec_context = &spec.exec_context;
@@ -69,7 +68,7 @@ pub(super) fn set_up_mount_namespace(spec: &LaunchSpec, dirs: &ReplicaDir) -> Re
     Ok(())
 }
 
-/// Gives this process mounts of its own. Later mounts outside become visible in here, but not the other way round.
+/// Unshares the mount namespace. Later mounts on the host propagate into it, but not the other way round.
 fn unshare_mounts() -> io::Result<()> {
     unshare_namespace()?;
     Ok(mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?)
@@ -171,7 +170,7 @@ fn make_read_only(spec: &LaunchSpec, dirs: &ReplicaDir) -> io::Result<()> {
     let writable = std::iter::once(&work).chain(&spec.exec_context.volumes).map(|directory| directory.canonicalize());
     let writable: Vec<PathBuf> = writable.collect::<io::Result<_>>()?;
     for directory in &writable {
-        // As a mount of its own, it can be left out below.
+        // As a separate mount, it can be skipped below.
         mount_bind_recursive(directory, directory)?;
     }
     let is_temporary =
@@ -185,7 +184,7 @@ fn make_read_only(spec: &LaunchSpec, dirs: &ReplicaDir) -> io::Result<()> {
             continue;
         }
         match mount_remount(&path, flags(&mount) | MountFlags::BIND | MountFlags::RDONLY, c"") {
-            // Another mount covers it, or it belongs to a user who lets not even root in.
+            // Another mount shadows it, or it denies access even to root.
             Ok(()) | Err(Errno::INVAL | Errno::NOENT | Errno::NOTDIR | Errno::ACCESS) => {}
             Err(error) => return Err(io::Error::new(error.kind(), format!("{}: {error}", path.display()))),
         }
@@ -193,7 +192,7 @@ fn make_read_only(spec: &LaunchSpec, dirs: &ReplicaDir) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the flags of a mount that a change would remove if it did not name them. The kernel keeps those about access times.
+/// Returns the mount flags that a remount would clear unless it repeats them. The kernel preserves the atime flags.
 fn flags(mount: &MountInfo) -> MountFlags {
     let known = [
         ("nosuid", MountFlags::NOSUID),
@@ -205,7 +204,7 @@ fn flags(mount: &MountInfo) -> MountFlags {
     set.fold(MountFlags::empty(), |flags, (_, flag)| flags | flag)
 }
 
-/// Returns a path as it is. `mountinfo` has spaces and similar characters in octal, like `\040`.
+/// Decodes the octal escapes in a `mountinfo` path, such as `\040` for a space.
 fn unescaped(path: &Path) -> PathBuf {
     let escaped = path.as_os_str().as_encoded_bytes();
     let mut out = Vec::with_capacity(escaped.len());

@@ -38,11 +38,11 @@ pub struct LaunchSpec {
     /// The number of failures in a row before this run.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub failures: u32,
-    /// The request to end, which its supervisor passes on.
+    /// The stop signal settings, which the supervisor applies.
     pub stop: Stop,
     /// The time from the stop signal to SIGKILL.
     pub stop_grace: Millis,
-    /// The time that it runs on after it has left discovery.
+    /// The drain period after its removal from service discovery.
     pub drain: Millis,
     /// The memory limit.
     pub memory: Bytes,
@@ -57,7 +57,7 @@ pub struct LaunchSpec {
     /// The user that its programs run as; `None` for the agent's user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub account: Option<Account>,
-    /// The surroundings of its programs besides that user.
+    /// The execution context of its processes, apart from the user.
     #[serde(default, skip_serializing_if = "ExecContext::is_default")]
     pub exec_context: ExecContext,
     /// The directories that must belong to that user before it starts.
@@ -82,7 +82,7 @@ pub struct LaunchSpec {
     pub groups: Vec<PathBuf>,
     /// The size and the number of its log files.
     pub log: LogLimits,
-    /// The deadline of a singleton, which the agent can extend later.
+    /// The fencing deadline of a singleton, which the agent can extend later.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fence: Option<Uptime>,
 }
@@ -147,7 +147,7 @@ impl ProgramSpec {
     }
 }
 
-/// The part of a run's order for a container or a virtual machine.
+/// The part of a launch spec for a container or virtual machine.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SandboxSpec {
     /// The name of the driver.
@@ -189,7 +189,7 @@ pub struct SystemdUnits {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SystemdManager {
-    /// The manager of the machine, which is its first process.
+    /// The system manager (PID 1).
     System,
     /// The manager of the user that the agent runs as.
     User,
@@ -228,7 +228,7 @@ pub struct ProcessRecord {
     pub started_at: Timestamp,
 }
 
-/// `stop.json`: the agent's request to end a run.
+/// `stop.json`: the agent's request to stop a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StopRequest {
     /// See [`LaunchSpec::run`].
@@ -237,18 +237,18 @@ pub struct StopRequest {
     pub kill_at: Uptime,
 }
 
-/// `exit.json`: the end of a run.
+/// `exit.json`: the exit status of a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ExitRecord {
     /// See [`LaunchSpec::run`].
     pub run: u64,
     /// The exit status, or the reason why it was killed.
     pub outcome: Outcome,
-    /// The time of the end.
+    /// The time of the exit.
     pub at: Timestamp,
 }
 
-/// The way in which a run ended.
+/// The termination reason of a run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "kind", rename_all = "kebab-case")]
 #[expect(missing_docs, reason = "the variants describe their fields")]
@@ -256,13 +256,13 @@ pub enum Outcome {
     /// The program exited by itself.
     Exited {
         code: i32,
-        /// The name of a process that it left in the background, and that was ended with it.
+        /// The name of a background process that it left behind, which was stopped too.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         left: Option<String>,
     },
-    /// A signal ended the program.
+    /// The process was killed by a signal.
     Signalled { signal: i32 },
-    /// The kernel killed the program because it exceeded its memory limit.
+    /// The process was OOM-killed for exceeding its memory limit.
     OutOfMemory { limit: Bytes },
     /// The supervisor killed the program because its node could not renew its lease.
     Fenced,
@@ -272,7 +272,7 @@ pub enum Outcome {
     NotStarted { message: String },
     /// The container or the virtual machine itself has failed, and not its program.
     Failed { message: String },
-    /// Neither a supervisor nor an agent saw the end.
+    /// Neither a supervisor nor an agent observed the exit.
     #[serde(rename = "unseen")]
     Unknown { message: String },
 }

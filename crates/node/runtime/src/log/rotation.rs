@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::times::{TimestampWriter, copy_times, record_time, times_path};
 use crate::time::unix_time;
 
-/// The limits for the output that is kept of a replica.
+/// The log rotation limits of a replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogLimits {
     /// The size in bytes at which a new file begins. A line is only split between two files if it is longer than 64 KiB beyond this
@@ -42,7 +42,7 @@ pub struct RotatingLog {
 impl RotatingLog {
     /// The number of bytes by which a line may exceed a full file.
     const MAX_OVERRUN: u64 = 64 << 10;
-    /// The size in bytes that the times of a file may always reach. Beyond that, they may be as large as the file itself.
+    /// The size in bytes that a timestamp index may always reach. Beyond that, it may be as large as its log file.
     const MIN_INDEX_LIMIT: u64 = 64 << 10;
 
     /// Continues the file at `path`.
@@ -128,7 +128,7 @@ impl RotatingLog {
     }
 }
 
-/// Gives a file of the log at `path` its next name, and its times, too. Readers find the times by the file that they belong to.
+/// Rotates one log file and its timestamp index. Readers match an index to its file by inode.
 fn move_file(path: &Path, number: u32) -> io::Result<()> {
     let from = rotated(path, number);
     let to = rotated(path, number + 1);
@@ -138,8 +138,8 @@ fn move_file(path: &Path, number: u32) -> io::Result<()> {
     moved
 }
 
-/// Rotates the log at `path` if it is full. This is for a writer that always appends and keeps the same file open, so the file is
-/// copied and then truncated. Output that is written in between is lost. Also records the time for what is written next.
+/// Rotates the log at `path` if it is full, like logrotate's `copytruncate`, for a writer that keeps the file open in append mode. Output
+/// between the copy and the truncation is lost. Also records the timestamp for subsequent output.
 pub fn copy_truncate(path: &Path, limits: LogLimits) {
     if std::fs::metadata(path).is_ok_and(|data| data.len() > limits.file_bytes.max(1)) {
         let last = limits.files.max(1) - 1;

@@ -1,4 +1,4 @@
-//! The times at which the output of a replica was written.
+//! The timestamp index of a log file.
 //!
 //! A log file is exactly what the program wrote. Its times are in a second file beside it, such as `log.times` or `log.1.times`.
 //! The second file begins with the inode of its log. Each entry after that has 12 bytes: 6 for a position in the log, and 6 for the
@@ -21,12 +21,12 @@ use super::rotation::rotated;
 const HEADER_BYTES: u64 = 8;
 const ENTRY_BYTES: u64 = 12;
 
-/// Returns the path of the times of the log file at `path`.
+/// Returns the path of the timestamp index of the log file at `path`.
 pub(crate) fn times_path(path: &Path) -> PathBuf {
     path.with_added_extension("times")
 }
 
-/// Writes the times of a log file. Errors are ignored, because a log without times can still be read.
+/// Writes the timestamp index of a log file. Errors are ignored, because a log is readable without it.
 #[derive(Debug)]
 pub(crate) struct TimestampWriter {
     file: Option<File>,
@@ -36,7 +36,7 @@ pub(crate) struct TimestampWriter {
 }
 
 impl TimestampWriter {
-    /// Continues the times of `log`, the open file at `path`. Begins again if they belong to another file or to former content.
+    /// Opens the index of `log`, the open file at `path`. Resets it if it belongs to another file or to earlier content.
     pub(crate) fn open(path: &Path, log: &File) -> Self {
         let none = Self { file: None, size: 0, last: None };
         Self::try_open(path, log).unwrap_or(none)
@@ -86,7 +86,7 @@ impl TimestampWriter {
         self.last = Some((position, now));
     }
 
-    /// Returns the size of the times in bytes.
+    /// Returns the size of the index in bytes.
     pub(crate) const fn size(&self) -> u64 {
         self.size
     }
@@ -101,14 +101,14 @@ pub fn record_time(path: &Path, now: Timestamp) {
     }
 }
 
-/// Gives `copy`, a copy of the log at `path`, a copy of its times.
+/// Copies the index of the log at `path` for `copy`, a copy of that log.
 pub(crate) fn copy_times(path: &Path, copy: &Path) -> io::Result<()> {
     std::fs::copy(times_path(path), times_path(copy))?;
     let inode = std::fs::metadata(copy)?.ino();
     OpenOptions::new().write(true).open(times_path(copy))?.write_all_at(&inode.to_le_bytes(), 0)
 }
 
-/// Reads the times of a log file from its beginning to its end.
+/// Reads the timestamp index of a log file sequentially.
 #[derive(Debug, Default)]
 pub struct TimestampReader {
     file: Option<File>,

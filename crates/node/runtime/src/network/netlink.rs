@@ -20,26 +20,26 @@ const INET: u8 = 2;
 /// The index of the device `lo`.
 const LOOPBACK: u32 = 1;
 
-/// Switches a device on.
+/// Brings an interface up.
 pub(crate) fn set_up(device: u32) -> io::Result<()> {
     // The fields of `ifinfomsg`: family and type, index, flags, and the flags that change.
     let link = [0, device, 1, 1].map(u32::to_ne_bytes).concat();
     request(NEW_LINK, REQUEST, &link).context("bring up a network interface")
 }
 
-/// Gives a device an address in a network of 256.
+/// Adds a /24 address to an interface.
 pub(crate) fn add_address(device: u32, address: Ipv4Addr) -> io::Result<()> {
     request(NEW_ADDRESS, REQUEST | CREATE, &address_message(device, address, 24)).context("set an address")
 }
 
-/// Sends everything else to `gateway`.
+/// Adds a default route via `gateway`.
 pub(crate) fn add_default_route(gateway: Ipv4Addr) -> io::Result<()> {
     // The fields of `rtmsg`: a unicast route in the main table, set at boot. The attribute is `RTA_GATEWAY`.
     let route = [&[INET, 0, 0, 0, 254, 3, 0, 1, 0, 0, 0, 0][..], &attribute(5, gateway)].concat();
     request(NEW_ROUTE, REQUEST | CREATE, &route).context("set a route")
 }
 
-/// Sends everything for a range of addresses to the loopback device.
+/// Routes an address range to the loopback interface.
 pub fn add_loopback_route(first: Ipv4Addr, prefix: u8) -> io::Result<()> {
     // The same, with the scope of a link. The attributes are `RTA_DST` and `RTA_OIF`.
     let device = [&8_u16.to_ne_bytes()[..], &4_u16.to_ne_bytes(), &LOOPBACK.to_ne_bytes()].concat();
@@ -57,7 +57,7 @@ pub(crate) fn share_loopback() -> io::Result<()> {
     std::fs::write("/proc/sys/net/ipv4/conf/all/route_localnet", "1").context("route loopback addresses")
 }
 
-/// Switches the loopback device on.
+/// Brings the loopback interface up.
 pub(crate) fn set_up_loopback() -> io::Result<()> {
     set_up(LOOPBACK)
 }

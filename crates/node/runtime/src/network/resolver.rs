@@ -1,4 +1,4 @@
-//! The name server within a sandbox. It passes queries on to the agent, whose port a `resolv.conf` could not name.
+//! The DNS forwarder inside a sandbox. It relays queries to the agent, because `resolv.conf` cannot specify the agent's port.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};

@@ -7,8 +7,8 @@ use zeroize::Zeroizing;
 
 use super::table::Entry;
 
-/// A process that cannot be confused with a later one that has the same process id. It may also stand for no process at all: some
-/// replicas only consist of units that wait for an event.
+/// A process identity that is safe against PID reuse. It can also represent no process: some replicas consist only of systemd units that
+/// wait for an event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
     /// The process id; 0 for no process.

@@ -6,7 +6,7 @@ use std::path::Path;
 use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::process::{Flock, FlockType, fcntl_getlk};
 
-/// The right to run a replica. A supervisor holds it from its start until it ends for any reason.
+/// The exclusive lock for running a replica. A supervisor holds it for its whole lifetime.
 ///
 /// This is a record lock, because the kernel tells who holds one. So the holder can be found even if all other files are lost, and
 /// its process id cannot be that of another process.

@@ -1,4 +1,4 @@
-//! Processes of this machine, which are never confused with others that have the same process id.
+//! Process tracking and signalling that is safe against PID reuse.
 
 mod credentials;
 mod identity;

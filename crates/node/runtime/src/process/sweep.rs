@@ -66,7 +66,7 @@ pub(crate) fn first_descendant() -> Option<String> {
     children.min_by_key(|entry| (entry.start, entry.pid)).map(|entry| entry.name)
 }
 
-/// Returns `pid` and the processes that it descends from, nearest first.
+/// Returns `pid` and its ancestors, nearest first.
 pub fn lineage(pid: u32) -> Vec<u32> {
     let mut lineage = vec![pid];
     // A parent that ends meanwhile may be replaced by a process that descends from `pid`.

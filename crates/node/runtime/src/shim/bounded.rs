@@ -11,8 +11,8 @@ use rustix::process::{Pid, PidfdFlags, getpid, pidfd_open, set_child_subreaper};
 use super::supervise::kill_orphans;
 use crate::launch::{FAILED, fail};
 
-/// Runs a program that belongs to no replica for at most `limit` milliseconds; see [`run_until`]. `user` is the number of its user
-/// and its group, or empty for those of this process.
+/// Runs a command outside any replica with a timeout of `limit` milliseconds; see [`run_until`]. `user` is its UID and GID, or empty to
+/// inherit them.
 pub(super) fn run(limit: &str, user: &str, program: &OsString, arguments: &[OsString]) -> i32 {
     let Some(deadline) = deadline(limit) else { return FAILED };
     let mut command = Command::new(program);
@@ -30,8 +30,8 @@ pub(super) fn deadline(limit: &str) -> Option<Instant> {
 
 /// Runs `command` and returns its exit status.
 ///
-/// As soon as it has ended, or at `deadline`, everything that it has started is killed. This process becomes the parent of all
-/// orphans among them, so none can hide in a session or a process group of its own.
+/// When it exits, or at `deadline`, all of its descendants are killed. This process is their subreaper, so none can escape into another
+/// session or process group.
 pub(super) fn run_until(command: &mut Command, deadline: Instant) -> i32 {
     if let Err(error) = set_child_subreaper(Some(getpid())) {
         return fail(&error);

@@ -9,7 +9,7 @@ use crate::data::{ReplicaDir, record};
 use crate::driver::driver_of;
 use crate::launch::{ExecError, FAILED, LaunchSpec, NOT_EXECUTED, die_with_parent};
 
-/// Has the driver start the program of the replica in `directory`, and returns the exit status unless this process becomes the program.
+/// Has the driver start the replica in `directory`. Returns an exit status unless it execs.
 pub(super) fn run(directory: &Path, parent: &str) -> i32 {
     let dirs = ReplicaDir::new(directory);
     if setsid().is_err() || !die_with_parent(parent) {

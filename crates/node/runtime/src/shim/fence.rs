@@ -7,7 +7,8 @@ use rustix::time::{TimerfdClockId, TimerfdTimerFlags};
 
 use crate::time::{Timer, Uptime};
 
-/// The deadline of a singleton, as its supervisor sees it. The agent extends it through a file as long as the servers allow that.
+/// The fencing deadline of a singleton, as its supervisor sees it. The agent extends it through a file whenever the servers renew the
+/// lease.
 pub(super) struct Fence {
     path: PathBuf,
     until: Uptime,

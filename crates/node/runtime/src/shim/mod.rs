@@ -1,23 +1,21 @@
 //! The supervisor of a replica: a small process of its own, so that the replica outlives its agent.
 //!
-//! The agent starts `shim supervise DIRECTORY SHIM…`, where `SHIM…` is the command line of the shim itself. That process
-//! (`supervise`) writes the logs and waits for the program's end. It starts `shim exec DIRECTORY PID` (`exec`), which joins the
-//! right session and cgroups and then becomes the program. Everything they need is in the replica's directory, so neither
-//! depends on the agent.
+//! The agent starts `shim supervise DIRECTORY SHIM…`, where `SHIM…` is the command line of the shim itself. That process (`supervise`)
+//! writes the logs and waits for the workload to exit. It starts `shim exec DIRECTORY PID` (`exec`), which joins the right session and
+//! cgroups and then execs the workload. Everything they need is in the replica's directory, so neither depends on the agent.
 //!
-//! `shim command DIRECTORY PROGRAM ARGUMENTS…` becomes another program of the replica (`command`), with the same user and
-//! surroundings.
-//! `shim check DIRECTORY MILLISECONDS PROGRAM ARGUMENTS…` runs a health check in the same way, and kills what that leaves (`check`).
-//! `shim bounded MILLISECONDS USER PROGRAM ARGUMENTS…` does that for a program of no replica, such as a log sink (`bounded`).
+//! `shim command DIRECTORY PROGRAM ARGUMENTS…` execs another command with the replica's user and execution context (`command`). `shim check
+//! DIRECTORY MILLISECONDS PROGRAM ARGUMENTS…` runs a health check in the same way, and kills its orphans (`check`). `shim bounded
+//! MILLISECONDS USER PROGRAM ARGUMENTS…` does that for a command outside any replica, such as a log sink (`bounded`).
 //!
-//! `shim session DIRECTORY AGENT WORDS…` supervises a command that somebody runs beside the replica (`session`). Its words are those
-//! of `shim command`, of `shim terminal`, which first makes a terminal its own, or of `shim pack` and `shim unpack` (`copy`).
+//! `shim session DIRECTORY AGENT WORDS…` supervises a user's `exec` or `cp` (`session`). `WORDS…` invoke `shim command`, `shim terminal`,
+//! which first acquires a controlling terminal, or `shim pack` and `shim unpack` (`copy`).
 //!
 //! For a container or a virtual machine, `shim exec` becomes its monitor instead ([`crate::driver::sandbox`]). `shim hook` sets up
 //! the network of a container, and `shim guest` runs within a virtual machine (`guest`).
 //!
-//! To end a replica, the agent leaves a `StopRequest` in the directory and sends the supervisor SIGTERM. The supervisor finds
-//! everything that the program has started, asks it to end, and kills what is left after the grace period (`running_program`).
+//! To stop a replica, the agent writes a `StopRequest` to the directory and sends the supervisor SIGTERM. The supervisor sends the stop
+//! signal to the workload and its descendants, and kills whatever remains after the grace period (`running_program`).
 //!
 //! The supervisor of a singleton also has a fence: a deadline at which it kills the program, unless the agent extends it.
 

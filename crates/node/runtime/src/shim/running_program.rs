@@ -14,7 +14,7 @@ use crate::log::RotatingLog;
 use crate::process::{Process, first_descendant, signal_process, signal_descendants, signal_number};
 use crate::time::{Timer, Uptime, unix_time};
 
-/// A program that runs, with everything that it has started. The calling process must be its parent and a child subreaper.
+/// A running workload with its descendants. The calling process must be its parent and a child subreaper.
 pub(super) struct RunningProgram<'a> {
     pub(super) pid: Pid,
     pub(super) process: &'a Process,
@@ -34,7 +34,7 @@ pub(super) struct Signals {
     children: tokio::signal::unix::Signal,
     /// The agent has left a [`StopRequest`].
     requests: tokio::signal::unix::Signal,
-    /// Signals that would end the supervisor, and with it the program, if nobody received them.
+    /// Signals that are caught only because they would terminate the supervisor, and the workload with it.
     _ignored: Vec<tokio::signal::unix::Signal>,
 }
 
@@ -45,7 +45,7 @@ pub(super) struct ProgramOutput {
     pub(super) is_open: bool,
 }
 
-/// The end of a program. Processes that it has started may still run.
+/// The exit of the main process. Its descendants may still be running.
 #[derive(Debug)]
 pub(super) struct ProgramExit {
     pub(super) status: WaitStatus,
@@ -53,16 +53,16 @@ pub(super) struct ProgramExit {
     /// True if it was killed because the deadline of a singleton had passed.
     pub(super) fenced: bool,
     pub(super) out_of_memory: bool,
-    /// The name of a process that it left behind, if nobody had asked it to end.
+    /// The name of a process that it left behind, unless a stop was requested.
     pub(super) left: Option<String>,
 }
 
-/// The steps by which all processes of a replica end.
+/// The termination stages of a replica's processes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    /// Nobody has asked them to end.
+    /// No stop was requested.
     Running,
-    /// They were asked to end, and will be killed at this time.
+    /// They have received the stop signal, and get SIGKILL at this time.
     Terminating(Uptime),
     Killed,
 }
@@ -76,10 +76,9 @@ impl Signals {
 }
 
 impl RunningProgram<'_> {
-    /// Waits for the end of the program and then, until the grace period is over, for that of everything it has started. Processes
-    /// that are left after that must be killed.
+    /// Waits for the main process to exit, and then up to the grace period for its descendants. The caller must kill any that remain.
     ///
-    /// If the program ends by itself, the others are asked to end.
+    /// If the main process exits by itself, the others get the stop signal.
     pub(super) async fn ended(&mut self) -> io::Result<ProgramExit> {
         let stop = self.spec.stop;
         let timer = Timer::new(TimerfdClockId::Boottime)?;
@@ -139,7 +138,7 @@ impl RunningProgram<'_> {
         Some(request).filter(|request| request.run == self.spec.run)
     }
 
-    /// Asks the program to end. SIGCONT follows, because a stopped process does not handle other signals.
+    /// Sends the stop signal, followed by SIGCONT, because a stopped process does not handle other signals.
     fn send_stop_signal(&self) {
         let stop = self.spec.stop;
         let signals = [signal_number(stop.signal), Signal::CONT];
@@ -164,14 +163,14 @@ impl ProgramOutput {
     /// Copies all that is in the pipe after the program has ended.
     pub(super) fn drain_output(&mut self) {
         let mut buffer = [0; 64 << 10];
-        // `try_read` would miss the last words of a program, if the runtime has not yet seen them arrive.
+        // `try_read` would miss the final output if the runtime has not seen it arrive yet.
         while let Ok(length @ 1..) = rustix::io::retry_on_intr(|| rustix::io::read(&self.pipe, &mut buffer)) {
             self.log.write(&buffer[..length]);
         }
     }
 }
 
-/// Sets `timer` to the time at which processes are killed that have not ended by then.
+/// Arms `timer` for the SIGKILL at the end of the grace period.
 fn kill_later(timer: &Timer, at: Uptime) -> io::Result<Stage> {
     // The number zero would stop the timer.
     let at = at.max(Uptime::from_millis(1));

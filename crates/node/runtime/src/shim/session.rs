@@ -18,16 +18,16 @@ use crate::data::{ReplicaDir, record};
 use crate::launch::{FAILED, NOT_EXECUTED, ProcessRecord, read_spec};
 use crate::process::{pidfd, signal_descendants};
 
-/// The time that a command has to end after it was asked to.
+/// The grace period of a command.
 const GRACE: Duration = Duration::from_secs(5);
 
 /// The exit status of a command that was killed.
 const KILLED: i32 = 128 + 9;
 
-/// Supervises a command that somebody runs beside the replica in `directory`. `words` start it. Returns its exit status.
+/// Supervises an `exec` command with the arguments `words` in the replica in `directory`. Returns its exit status.
 ///
-/// Everything that it has started ends with it. All of that also ends when the replica does, when `agent`, the process id of this
-/// process's parent, is gone, and when that sends SIGTERM or SIGHUP, which the command gets, too.
+/// Its descendants are terminated with it. The command is also terminated when the replica exits, when the parent with the PID `agent`
+/// exits, or on SIGTERM or SIGHUP, which are forwarded.
 pub(super) fn run(directory: &Path, agent: &str, words: &[OsString]) -> i32 {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let status = runtime.and_then(|runtime| runtime.block_on(supervise(&ReplicaDir::new(directory), agent, words)));
@@ -43,7 +43,7 @@ async fn supervise(dirs: &ReplicaDir, agent: &str, words: &[OsString]) -> io::Re
     let mut hung_up = signal(SignalKind::hangup())?;
     set_child_subreaper(Some(getpid()))?;
     let parent = watch(agent.parse().ok())?;
-    // The number may belong to another process if the agent ended before.
+    // The PID may have been reused if the agent has already exited.
     if parent.is_none() || getppid().is_none_or(|pid| pid.as_raw_nonzero().to_string() != agent) {
         return Ok(FAILED);
     }
@@ -93,8 +93,7 @@ async fn ended(process: Option<AsyncFd<OwnedFd>>) {
     }
 }
 
-/// Makes the terminal on standard input that of this process, in a session of its own. Then keys such as Ctrl-C reach the programs
-/// that run in it.
+/// Starts a new session with stdin as its controlling terminal, so that keys such as Ctrl-C send signals.
 pub(super) fn take_terminal() -> Result<(), i32> {
     let taken = setsid().and_then(|_| ioctl_tiocsctty(io::stdin()));
     taken.map_err(|error| {

@@ -23,10 +23,10 @@ use crate::time::unix_time;
 /// instead.
 pub const STARTED: &str = "started";
 
-/// The time that killed processes of a program may take to end. They only take longer if the kernel is stuck.
+/// The time to wait for killed processes to exit. They only take longer if the kernel is stuck.
 const ORPHAN_KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Runs the replica in `directory` until its end.
+/// Runs the replica in `directory` until it exits.
 pub(super) fn run(directory: &Path, shim: &[OsString]) -> i32 {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build();
     match runtime.and_then(|runtime| runtime.block_on(supervise(&ReplicaDir::new(directory), shim))) {
@@ -85,7 +85,7 @@ async fn supervise(dirs: &ReplicaDir, shim: &[OsString]) -> io::Result<()> {
     record::write(&dirs.exit(), &record, keep).map_err(|error| fail(error.to_string()))
 }
 
-/// Starts the process that becomes the program, with one pipe for all of its output.
+/// Spawns the process that execs the workload, with one pipe for stdout and stderr.
 fn spawn(dirs: &ReplicaDir, shim: &[OsString]) -> io::Result<(Pid, Receiver)> {
     let (output, input) = io::pipe()?;
     // Programs may open /dev/stderr again after they have changed their user. Nobody else has a path to the pipe.
@@ -140,7 +140,7 @@ fn was_killed(status: WaitStatus) -> bool {
 
 fn outcome(end: ProgramExit) -> Outcome {
     match (end.status.exit_status(), end.status.terminating_signal()) {
-        // The parent of a program that puts itself into the background reports success.
+        // The parent of a daemonizing process exits with success.
         (Some(0), _) => Outcome::Exited { code: 0, left: end.left },
         (Some(code), _) => Outcome::Exited { code, left: None },
         (None, Some(signal)) => Outcome::Signalled { signal },

@@ -15,7 +15,7 @@ use crate::Account;
 use crate::data::ReplicaDir;
 use crate::launch::{Incarnation, ProgramSpec, SystemdConfig, SystemdManager, SystemdUnits};
 
-/// The time for which a starting agent asks the manager. A switch to another NixOS system may restart both of them.
+/// The time that a starting agent waits for systemd to respond. A NixOS switch may restart both of them.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The systemd of this machine that runs replicas.
@@ -73,8 +73,8 @@ impl Systemd {
 
     /// True if systemd runs replicas of `unit` here.
     ///
-    /// Some `nix(…)` services need a supervisor instead. It ends a singleton when the node's lease expires, even if the agent has
-    /// ended by then. It records the result of a job, and it holds the lock of volumes on this node.
+    /// Some `nix(…)` services need a supervisor instead. It fences a singleton when the node's lease expires, even if the agent is down. It
+    /// also records the result of a job, and holds the locks of local volumes.
     pub fn runs(&self, unit: &Unit) -> bool {
         matches!(unit.run, Run::Nix { .. }) && !unit.once && !unit.is_singleton() && !unit.is_pinned()
     }
@@ -82,8 +82,8 @@ impl Systemd {
     /// Returns the units that make up a replica.
     pub fn build_spec(&self, replica: &UnitReplica<'_>) -> SystemdUnits {
         let UnitReplica { plan, id, incarnation, unit, dirs, account, program, secrets } = *replica;
-        // systemd only accepts users that the machine lists, so the program is started through the shim, which becomes its user.
-        // The shim also gives it its surroundings.
+        // systemd only accepts users from the user database, so the process is started through the shim, which switches the user and
+        // applies the execution context.
         let needs_shim = account.is_some() || !unit.process.is_default();
         let through = needs_shim.then(|| program.through_shim(&self.shim, dirs.root()));
         // Several nodes may share a manager, so the names contain the node's.
@@ -109,7 +109,7 @@ impl Systemd {
     }
 }
 
-/// The reason why no service runs under systemd here.
+/// The reason why services cannot run under systemd on this node.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum SystemdError {

@@ -34,7 +34,7 @@ impl SystemdConfig {
         }
     }
 
-    /// Makes the manager read all unit files again.
+    /// Runs `daemon-reload`.
     pub async fn reload(&self) -> Result<(), SystemctlError> {
         self.call(&["daemon-reload"], &[]).await.map(drop)
     }
@@ -44,7 +44,7 @@ impl SystemdConfig {
         self.call(&["start", "--no-block"], &[unit]).await.map(drop)
     }
 
-    /// Stops units. Returns when they have stopped, or when `time_limit` is over.
+    /// Stops units, and waits up to `time_limit` for them.
     pub async fn stop(&self, units: &[&str], time_limit: Duration) -> Result<(), SystemctlError> {
         match timeout(time_limit, self.call_unbounded(&["stop"], units)).await {
             Ok(done) => done.map(drop),
@@ -78,7 +78,7 @@ impl SystemdConfig {
         self.spawn(&["kill", "--kill-who=all", "--signal=KILL"], units);
     }
 
-    /// Makes the manager read all unit files again, without waiting for that.
+    /// Starts a `daemon-reload` without waiting for it.
     pub fn request_reload(&self) {
         self.spawn(&["daemon-reload"], &[]);
     }
@@ -131,7 +131,7 @@ impl SystemdConfig {
     }
 }
 
-/// An error of a call of `systemctl`.
+/// An error from `systemctl`.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum SystemctlError {

@@ -8,9 +8,8 @@
 //! icefield-….service.d/50-icefield.conf      command, environment, limits, log
 //! ```
 //!
-//! The agent restarts units that have ended, and systemd does not (`Restart=no`). So the agent can count the failures,
-//! and the pauses between restarts grow. Singletons, attempts of jobs, and packages with volumes on the node run under
-//! a supervisor instead.
+//! The agent rather than systemd restarts exited units (`Restart=no`), so that it can count failures and apply its backoff. Singletons, job
+//! attempts, and packages with local volumes run under a supervisor instead.
 
 mod drop_in;
 mod machine;

@@ -99,7 +99,7 @@ impl UnitState {
     }
 }
 
-/// True if this is an exit status that systemd gives to a process that could not become its program.
+/// True if systemd uses this exit status for a failure before exec.
 const fn is_systemd_exit_code(status: i32) -> bool {
     status >= 200 && status <= 245
 }

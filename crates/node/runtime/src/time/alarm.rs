@@ -6,7 +6,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::Timer;
 
-/// Waits for points in time with a timer of the kernel, for the agent's periodic work.
+/// A timerfd-based sleep for the agent's periodic work.
 ///
 /// The tokio runtime keeps its own timers in slots, and wakes up twice for one that is half a second away: when its slot is due,
 /// and when the timer itself is. That would cause one in four wake-ups of an idle agent.
@@ -23,7 +23,7 @@ impl Alarm {
         Ok(Self { timer: Timer::new(TimerfdClockId::Monotonic)?, set: None })
     }
 
-    /// Returns when `moment` has come. It may be cancelled before that.
+    /// Sleeps until `moment`. It is cancel-safe.
     pub async fn at(&mut self, moment: Instant) {
         while Instant::now() < moment {
             if self.wait(moment).await.is_err() {

@@ -4,10 +4,9 @@ use icefield_spec::Millis;
 use rustix::time::{ClockId, Timespec, clock_gettime};
 use serde::{Deserialize, Serialize};
 
-/// A point in time, in milliseconds since the machine was started. The time in which it was suspended counts. In JSON it is that
-/// number.
+/// A point in time, in milliseconds since boot, including time spent suspended (`CLOCK_BOOTTIME`). It serializes as that number.
 ///
-/// Leases are measured by this clock, because nobody can set it. It starts again with the machine.
+/// Leases use this clock, because it cannot be set. It resets on reboot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Uptime(u64);

@@ -22,7 +22,7 @@ use crate::process::Process;
 /// Does a task in a running container, and returns the exit status.
 pub(super) fn enter(container: &ContainerSpec, dirs: &ReplicaDir, task: &Task) -> io::Result<i32> {
     match task {
-        // Only the runtime gives a program all restrictions of the container, such as its filter of system calls.
+        // Only the OCI runtime applies all of the container's restrictions, such as its seccomp filter.
         Task::Command(program, arguments) => {
             let mut podman = container.podman.command();
             podman.args(["exec", "--interactive", "--detach-keys="]).stdin(Stdio::inherit());
@@ -38,8 +38,8 @@ pub(super) fn enter(container: &ContainerSpec, dirs: &ReplicaDir, task: &Task) -
     }
 }
 
-/// Gives this process the file system, the user and the limits of the container's first process. It stays outside of the container's
-/// process namespace, where no program of the container can see it.
+/// Gives this process the file system, user and limits of the container's init process. It stays outside the container's PID namespace, so
+/// nothing in the container can see it.
 fn join_file_system(dirs: &ReplicaDir) -> io::Result<()> {
     let gone = || io::Error::other("the container has exited");
     let process = record::read::<Process>(&dirs.root().join(PROCESS)).ok().flatten().ok_or_else(gone)?;
@@ -54,7 +54,7 @@ fn join_file_system(dirs: &ReplicaDir) -> io::Result<()> {
     if users.metadata()?.ino() != fs::metadata("/proc/self/ns/user")?.ino() {
         move_into_link_name_space(users.as_fd(), Some(LinkNameSpaceType::User)).context("enter the container")?;
     }
-    // The numbers are those within the namespace now. This also shows that the process id was not reused.
+    // The IDs are now relative to the user namespace. This also verifies that the PID was not reused.
     let credentials = process.credentials().ok_or_else(gone)?;
     move_into_link_name_space(mounts.as_fd(), Some(LinkNameSpaceType::Mount)).context("enter the container")?;
     let groups: Vec<Gid> = credentials.groups.into_iter().map(Gid::from_raw).collect();

@@ -1,8 +1,8 @@
 //! The network of a container.
 //!
-//! A node that has root and an address of a real network uses Podman's bridge, where the kernel forwards the ports. Other nodes
-//! use a network in user space. In both cases something must be done when the namespace exists and the program does not run yet. So
-//! the runtime calls the shim as a hook, which calls the monitor and waits for its response.
+//! A rootful node with a non-loopback address uses Podman's bridge, where the kernel forwards the ports. Other nodes use user-mode
+//! networking. Both need setup after the network namespace is created and before the entrypoint runs. So the runtime calls the shim as an
+//! OCI hook, which calls the monitor and waits for its response.
 
 use std::fs::{self, File};
 use std::io::{self, IoSlice, IoSliceMut, Read as _, Write as _};
@@ -33,7 +33,7 @@ use crate::network::{NAME_SERVER, netlink};
 
 /// The monitor's socket, in the replica's directory. Only the agent's user can reach it.
 const SOCKET: &str = "hook/socket";
-/// The time that the hook may take to say what it has to.
+/// The timeout for the hook's message.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The monitor's side of the hook.
@@ -105,7 +105,7 @@ impl<'a> NetworkSetup<'a> {
         options
     }
 
-    /// Returns the connection of the hook when that calls; never without a network.
+    /// Accepts the hook's connection. Without a network setup, it never returns.
     pub(super) async fn accept_hook(setup: Option<&Self>) -> io::Result<UnixStream> {
         match setup {
             Some(setup) => setup.listener.accept().await?.0.into_std(),

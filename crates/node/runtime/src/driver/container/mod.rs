@@ -1,8 +1,8 @@
-//! Containers, by Podman.
+//! The container driver, based on Podman.
 //!
-//! The monitor runs `podman run --detach --log-driver=passthrough`. Podman ends as soon as the container runs, and leaves its
-//! `conmon`, which becomes a child of the monitor and exits with the container's status. The container writes to the monitor's
-//! pipe. So no service of Podman runs, and nothing is polled.
+//! The monitor runs `podman run --detach --log-driver=passthrough`. Podman exits as soon as the container runs. Its `conmon` is reparented
+//! to the monitor, and exits with the container's status. The container writes to the monitor's pipe. So there is no Podman daemon, and no
+//! polling.
 //!
 //! - `spec` turns a unit into options of Podman.
 //! - `run` is the monitor's work.
@@ -33,7 +33,7 @@ use crate::launch::{ExecError, LaunchSpec, Task, fail, join_beside_container, se
 use crate::process::Process;
 use crate::{Account, StartError};
 
-/// The files in a replica's directory that exist as long as Podman may know its container, and secrets for it.
+/// Marker files in a replica's directory. They exist while Podman may still hold its container, or secrets for it.
 const CREATED: &str = "container";
 const SECRETS: &str = "container-secrets";
 /// The record of the container's first process, in a replica's directory.
@@ -108,7 +108,7 @@ impl Driver for ContainerDriver {
             let record = dirs.root().join(record);
             let Ok(names) = fs::read_to_string(&record) else { return };
             let run = || run_tool(podman.command().args(words).args(names.lines()), Podman::TIMEOUT);
-            // Podman fails if a container ends while it is being removed, and finds it ended the next time.
+            // Podman fails if a container exits while it is being removed; a retry then succeeds.
             let again = |_| {
                 std::thread::sleep(std::time::Duration::from_millis(500));
                 run()

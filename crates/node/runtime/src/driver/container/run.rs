@@ -29,7 +29,7 @@ use crate::process::{Process, pidfd, signal_descendants_of, signal_number};
 const CONMON_PID: &str = "conmon.pid";
 const FIRST_PID: &str = "container.pid";
 
-/// The longest value in a file of variables, in bytes.
+/// The maximum length of a value in an env file, in bytes.
 const MAX_LINE_LENGTH: usize = 60_000;
 
 /// `SIGRTMIN+3` of glibc, on which systemd stops all units and exits.
@@ -37,7 +37,7 @@ const MAX_LINE_LENGTH: usize = 60_000;
 // SAFETY: the number is valid, no C library reserves it, and it is only sent to other processes.
 const HALT: Signal = unsafe { Signal::from_raw_unchecked(37) };
 
-/// Runs a container to its end.
+/// Runs a container until it exits.
 pub(super) async fn run(
     monitor: &mut Monitor,
     spec: &LaunchSpec,
@@ -49,7 +49,7 @@ pub(super) async fn run(
     std::env::set_current_dir(dirs.root())?;
     [ADDRESS, CONMON_PID, FIRST_PID, PROCESS].iter().try_for_each(|file| delete(file.as_ref()))?;
     if container.nice > 0 {
-        // An agent that already gives way to others cannot give more than it has.
+        // This can fail if the agent itself runs with a higher nice value.
         let _ = setpriority_process(None, container.nice.into());
     }
     let mut network = container.network.as_ref().map(|network| NetworkSetup::new(network, spec, dirs)).transpose()?;
@@ -139,7 +139,7 @@ async fn await_start(
         tokio::select! {
             event = monitor.next(Some(deadline)) => match event? {
                 MonitorEvent::Deadline => return Err(io::Error::other("timed out after two minutes waiting for Podman to start the container")),
-                // A Podman that is interrupted leaves more behind.
+                // Interrupting Podman would leave more to clean up.
                 MonitorEvent::Stop => is_stopped = true,
                 MonitorEvent::Changed | MonitorEvent::Reload(_) => {}
             },
@@ -168,7 +168,7 @@ fn reason(line: &str) -> String {
 
 fn limit_options(spec: &LaunchSpec) -> Vec<String> {
     let Some(parent) = path_for_runtime(&spec.groups) else { return Vec::new() };
-    // The replica's group also has room for Podman, so the container's own group needs the limit.
+    // The replica's cgroup includes overhead for Podman, so the container's own cgroup needs the limit.
     let mut options = vec!["--cgroups=no-conmon".to_owned(), format!("--cgroup-parent={}", parent.display())];
     options.push(format!("--memory={}", spec.memory.get()));
     options.extend(max_tasks().map(|tasks| format!("--pids-limit={tasks}")));
@@ -180,8 +180,8 @@ pub(super) fn variables_file(podman: &Podman, name: &str) -> PathBuf {
     podman.memory.join(format!("{name}.env"))
 }
 
-/// Gives the container its variables. They must be neither on Podman's command line, which everybody can read, nor in its
-/// environment, where they would steer Podman itself.
+/// Sets the container's environment. The variables must be neither on Podman's command line, which is world-readable, nor in its
+/// environment, where they would affect Podman itself.
 fn add_variables(
     command: &mut Command,
     container: &ContainerSpec,
@@ -201,7 +201,7 @@ fn add_variables(
             lines.extend([name.as_str(), "=", value, "\n"]);
             continue;
         }
-        // A line cannot hold it, but a secret of Podman can.
+        // An env file cannot hold this value, but a Podman secret can.
         let secret = format!("run-{}-{number}", spec.run);
         stored.extend([secret.as_str(), "\n"]);
         fs::write(SECRETS, &stored)?;
@@ -299,7 +299,7 @@ impl RunningContainer {
 
     fn stop(&mut self) {
         if self.has_systemd {
-            // It is lost while the activation script runs.
+            // The signal is lost while the activation script runs.
             self.stop_retry_at = Some(Instant::now() + Duration::from_secs(5));
             return self.signal(HALT);
         }
@@ -326,7 +326,7 @@ async fn ended(process: Option<&AsyncFd<OwnedFd>>) {
 }
 
 fn outcome(conmon: WaitStatus, out_of_memory: bool, spec: &LaunchSpec) -> io::Result<Outcome> {
-    /// The status of conmon if SIGKILL has ended the container. Nearly no other signal ends the first process of a namespace.
+    /// The exit status of conmon after the container got SIGKILL. Almost no other signal kills PID 1 of a namespace.
     const KILLED: i32 = 128 + 9;
     match conmon.exit_status() {
         Some(KILLED) if out_of_memory => Ok(Outcome::OutOfMemory { limit: spec.memory }),

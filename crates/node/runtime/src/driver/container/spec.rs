@@ -48,7 +48,7 @@ pub(super) struct ContainerNetwork {
     pub(super) shim: Vec<String>,
 }
 
-/// The file system and the program of a container.
+/// The root file system and the command of a container.
 pub(super) struct Root {
     pub(super) image: Vec<String>,
     pub(super) arguments: Vec<String>,
@@ -91,7 +91,7 @@ pub(super) fn build_spec(host: &DriverHost, launch: &Launch<'_>) -> Result<Drive
         options,
         image: [root.image, root.arguments].concat(),
         network,
-        // Images are made for a signal to their first process alone.
+        // Images expect the stop signal to go only to PID 1.
         stop: launch.unit.stop.unwrap_or(Stop { signal: root.stop_signal, to: StopTarget::Main }),
         nice: launch.unit.process.nice,
         systemd_user: if container.is_none() { launch.account.map(|account| account.uid) } else { None },
@@ -237,7 +237,7 @@ fn declared_mounts(host: &DriverHost, launch: &Launch<'_>, container: &Container
     Ok(options)
 }
 
-/// Fails if one of `targets` lies within the read-only `directory` at `outer`, and that has no place for it.
+/// Fails if one of `targets` lies within the read-only `directory` mounted at `outer`, and has no mount point there.
 fn check_mount_points<'a>(
     directory: &Path,
     outer: &str,

@@ -11,12 +11,12 @@ use crate::driver::host::HostFile;
 use crate::driver::sandbox::{NodeImage, package_directory, regular_file};
 use crate::driver::{DriverHost, built_closure};
 
-/// The files that all replicas of a unit boot from. Some are made on the node; see [`Self::generate`].
+/// The files that all replicas of a unit boot from. Some are generated on the node; see [`Self::generate`].
 pub(super) struct BootFiles {
     pub(super) kernel: PathBuf,
     pub(super) initrd: Option<PathBuf>,
     pub(super) root: Option<PathBuf>,
-    /// The disk with Icefield's own program.
+    /// The disk with the guest agent.
     pub(super) tools: PathBuf,
     /// The disks with mounted packages, each with its path in the container.
     pub(super) packages: Vec<(PathBuf, String)>,
@@ -26,7 +26,7 @@ pub(super) struct BootFiles {
     pub(super) cmdline: String,
     /// The closure of a NixOS guest.
     pub(super) closure: Option<PathBuf>,
-    /// The files that are made, each with what it is made of.
+    /// The generated files, each with its source.
     generated: Vec<(PathBuf, Source)>,
 }
 
@@ -54,7 +54,7 @@ impl BootFiles {
         found.map(|()| files).map_err(StartError::retryable)
     }
 
-    /// Makes the files that are not there yet.
+    /// Generates the files that do not exist yet.
     pub(super) fn generate(&self, host: &DriverHost) -> io::Result<()> {
         self.generated.iter().try_for_each(|(file, source)| disks::generate(host, file, source))
     }

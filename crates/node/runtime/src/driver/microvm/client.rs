@@ -14,10 +14,10 @@ use crate::launch::{DEFERRED_ENV_PREFIX, Task};
 
 /// The time that a guest has to accept a request.
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// The interval at which the size of a terminal is looked at.
+/// The interval at which the terminal size is polled.
 const RESIZE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Has the guest do a task with the streams of this process, and returns the exit status.
+/// Runs a task in the guest with this process's stdio, and returns its exit status.
 pub(super) fn run_task(channel: &GuestChannel, task: &Task) -> io::Result<i32> {
     let task = match task {
         Task::Command(program, arguments) => {

@@ -1,4 +1,4 @@
-//! The read-only files that the virtual machines of a node share. Each is made once, and named after what it is made of.
+//! The read-only files that a node's virtual machines share. Each is generated once, and named after its source.
 
 use std::ffi::OsString;
 use std::fs::{self, File, Permissions};
@@ -16,9 +16,9 @@ use crate::driver::DriverHost;
 use crate::driver::host::HostFile;
 use crate::driver::sandbox::{NodeImage, Podman, delete, is_orphaned, run_tool_on};
 
-/// The size of a disk that is made of files, in bytes. Its file has holes, so only what is written takes space.
+/// The size of a generated disk, in bytes. The file is sparse.
 const DISK_SIZE: u64 = 8 << 30;
-/// The longest time for making a file.
+/// The timeout for generating a file.
 const TIMEOUT: Duration = Duration::from_secs(1_800);
 
 /// The options of `mke2fs` for a disk that starts afresh with each run, and so needs no journal. The directory with its files follows.
@@ -28,7 +28,7 @@ const MKE2FS_OPTIONS: [&str; 9] = ["-q", "-F", "-t", "ext4", "-O", "^has_journal
 pub(super) enum Source {
     /// The agent's own program, for a disk on which it runs in any guest.
     Tools(HostFile),
-    /// A file of the node, with a word for it. The users of services may not be able to read the original.
+    /// A copy of a host file, with a label for messages. Service users may not be able to read the original.
     Copy(&'static str, HostFile),
     /// The directory of a package, for a disk with its files.
     Package(PathBuf),
@@ -48,7 +48,7 @@ impl Source {
     }
 }
 
-/// Makes `file`, unless it is there. After a crash, it is whole or not there.
+/// Atomically generates `file`, unless it exists.
 pub(super) fn generate(host: &DriverHost, file: &Path, source: &Source) -> io::Result<()> {
     write_atomically(host, file, |draft| match source {
         Source::Tools(program) => tools_disk(host, program, draft).context("create the guest tools disk"),
@@ -122,7 +122,7 @@ fn image_disk(host: &DriverHost, image: &NodeImage, disk: &Path) -> io::Result<(
     generated.context("create a disk from the image")
 }
 
-/// Makes a disk with the agent's program and its libraries. `guest` there starts it; [`command`] does the same without a shell.
+/// Creates a disk with the agent's executable and its libraries. Its script `guest` starts it; [`command`] does the same without a shell.
 fn tools_disk(host: &DriverHost, program: &HostFile, disk: &Path) -> io::Result<()> {
     let directory = disk.with_file_name("tools");
     // An initrd moves its own mounts to these.

@@ -19,10 +19,10 @@ use crate::driver::sandbox::run_tool_on;
 /// The programs that must be installed.
 pub(super) const PROGRAMS: [&str; 4] = ["firecracker", "slirp4netns", "ip", "unshare"];
 
-/// The copy of the root disk, in the working directory. Firecracker cannot keep changes apart from a shared file.
+/// The copy of the root disk, in the working directory. Firecracker has no copy-on-write overlay.
 pub(super) const ROOT_COPY: &str = "root.disk";
 
-/// Joins the guest's device (`tap1`) to that of slirp4netns (`tap0`), and becomes Firecracker.
+/// Bridges the guest's device (`tap1`) to that of slirp4netns (`tap0`), and execs Firecracker.
 const START_SCRIPT: &str = "ip -batch - << END && exec firecracker --api-sock \"$0\" --level Error
 link add bridge0 type bridge
 tuntap add tap0 mode tap
@@ -32,7 +32,7 @@ link set tap1 master bridge0 up
 link set bridge0 up
 END";
 
-/// The time that Firecracker has for a response, and the time for copying the root.
+/// The timeouts for a Firecracker API request, and for copying the root disk.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const COPY_TIMEOUT: Duration = Duration::from_secs(600);
 
@@ -44,7 +44,7 @@ pub(super) fn command(hardware: &Hardware) -> Command {
     command
 }
 
-/// Makes the replica's own copy of a root that it can write to.
+/// Creates the replica's writable copy of the root disk.
 pub(super) fn copy_root(hardware: &Hardware) -> io::Result<()> {
     let Some(Disk::Copy(shared)) = hardware.disks.first() else { return Ok(()) };
     let mut copy = Command::new("cp");
@@ -72,7 +72,7 @@ pub(super) async fn boot(hardware: &Hardware, identity: &Path) -> io::Result<()>
             Disk::Identity => (identity.to_owned(), true),
             Disk::Volume(directory, _) => (volume_disk(directory), false),
         };
-        // By default, Firecracker ignores a guest that wants its data on the disk.
+        // By default, Firecracker ignores the guest's flush requests.
         let cache = if matches!(disk, Disk::Volume(..)) { "Writeback" } else { "Unsafe" };
         let id = format!("disk{number}");
         // For a root device, it would add a `root=` of its own to the kernel's command line.
@@ -86,7 +86,7 @@ pub(super) async fn boot(hardware: &Hardware, identity: &Path) -> io::Result<()>
     put("/actions", json!({"action_type": "InstanceStart"})).await
 }
 
-/// Asks the guest to shut down. Firecracker has no power button, but it ends when the guest restarts.
+/// Asks the guest to shut down. Firecracker has no ACPI power button, but exits when the guest reboots.
 pub(super) async fn shut_down() -> io::Result<()> {
     put("/actions", json!({"action_type": "SendCtrlAltDel"})).await
 }

@@ -13,7 +13,7 @@ use crate::context::Context as _;
 use crate::guest::{GuestSpec, MAX_IDENTITY_BYTES, SPEC_FILE};
 use crate::launch::environment_text;
 
-/// The disk from which a guest learns who it is: a tar archive in memory. Children of this process inherit it.
+/// The guest's config drive: an in-memory tar archive with its identity. Child processes inherit it.
 pub(super) struct IdentityDisk(File);
 
 impl IdentityDisk {
@@ -24,7 +24,7 @@ impl IdentityDisk {
         Ok(Self(file))
     }
 
-    /// Creates the disk with a guest's order, its variables as a file for shells and systemd, and `files`.
+    /// Creates the disk with the guest's spec, an environment file for shells and systemd, and `files`.
     pub(super) fn new(spec: &GuestSpec, files: &BTreeMap<String, PathBuf>) -> io::Result<Self> {
         let variables = environment_text("", spec.variables.iter().map(|(name, value)| (name, value.as_str())));
         let spec = Zeroizing::new(serde_json::to_vec(spec)?);

@@ -1,13 +1,13 @@
-//! Virtual machines, by QEMU or Firecracker. The guest is a NixOS system, any kernel with a root, or a container's image.
+//! The microVM driver, based on QEMU or Firecracker. The guest is a NixOS system, any kernel with a root disk, or a container image.
 //!
 //! All replicas of a unit boot from the same read-only files. A replica gets its name, variables and secrets on a small disk in
 //! memory, and Icefield's own program on another one; see [`crate::guest`]. The serial console is the log.
 //!
-//! - `boot` finds or makes the files that a unit boots from, with `disks`.
-//! - `spec` describes the machine of one replica.
-//! - `run` is the monitor's work, and `identity` writes the disk in memory.
-//! - `qemu` and `firecracker` start and control the programs of these names; `snapshot` saves a booted kernel.
-//! - `client` talks to Icefield's program in the guest.
+//! - `boot` finds or generates the files that a unit boots from, using `disks`.
+//! - `spec` describes the virtual machine of one replica.
+//! - `run` is the monitor's main loop, and `identity` writes the config drive.
+//! - `qemu` and `firecracker` start and control the VMMs; `snapshot` saves a booted kernel.
+//! - `client` talks to the guest agent.
 
 mod boot;
 mod client;
@@ -31,7 +31,7 @@ use crate::data::{DataDir, ReplicaDir};
 use crate::launch::{ExecError, LaunchSpec, Task, enter_replica, fail, secrets_of};
 use crate::{Account, StartError};
 
-/// Runs virtual machines with one monitor program, for one kind of guest.
+/// Runs one kind of guest on one VMM.
 pub(super) struct MicrovmDriver {
     name: &'static str,
     vmm: Vmm,
@@ -56,7 +56,7 @@ impl Driver for MicrovmDriver {
     fn is_available(&self, host: &DriverHost) -> bool {
         let has_vmm = match self.vmm {
             Vmm::Qemu => cfg!(target_arch = "x86_64") && host.has_tools(&[qemu::PROGRAM]),
-            // Nobody has this program without KVM. If it cannot use that, it says so.
+            // Firecracker is only installed where KVM exists, and reports the error itself if KVM is unusable.
             Vmm::Firecracker => host.has_tools(&firecracker::PROGRAMS),
         };
         let has_guest = !self.runs_images || (host.kernel.is_some() && host.has_tools(&["podman"]));
@@ -74,7 +74,7 @@ impl Driver for MicrovmDriver {
 
     fn account(&self, host: &DriverHost, own: Option<Account>) -> Option<Account> {
         let mut account = Account { names: None, ..own? };
-        // Where the device belongs to the group of root, that group must not come with it.
+        // If `/dev/kvm` belongs to the root group, the service must not be added to that group.
         account.groups.extend(host.kvm.filter(|group| *group != 0));
         Some(account)
     }
@@ -86,7 +86,7 @@ impl Driver for MicrovmDriver {
     fn start(&self, spec: &LaunchSpec, dirs: &ReplicaDir, supervisor: &str) -> Result<(), ExecError> {
         let secrets = secrets_of(spec)?;
         let machine = sandbox::settings(spec).map_err(ExecError::Sandbox)?;
-        // A guest that breaks out of its machine has only the rights of the service's user.
+        // A guest that escapes its VM has only the permissions of the service's user.
         let change_user = || enter_replica(spec, dirs);
         monitor_main(dirs, supervisor, change_user, async |monitor| run::run(monitor, spec, machine, secrets).await)
     }

@@ -16,7 +16,7 @@ pub(super) const PROGRAM: &str = "qemu-system-x86_64";
 /// The socket for commands (QMP), in QEMU's working directory.
 pub(super) const SOCKET: &str = "vmm.sock";
 
-/// The time that QEMU has for a response.
+/// The timeout for a QMP response.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the command line of QEMU. The guest's console is its standard output, and it keeps what the guest writes to its root in
@@ -81,8 +81,8 @@ pub(super) fn command(hardware: &Hardware, identity: &Path, forwards: &[Forward]
     Ok(command)
 }
 
-/// Returns the kernel's options for the clock of an emulated machine, which is that of the node's CPU. A guest that measures
-/// it on a busy node fails to, and hangs.
+/// Returns kernel options that preset the TSC frequency of an emulated machine to the host's. On a busy node, the guest would hang while
+/// calibrating it.
 fn emulated_clock() -> String {
     // On x86, BogoMIPS are twice the megahertz of the time stamp counter, whatever the present speed of the CPU is.
     let info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
@@ -103,7 +103,7 @@ fn escaped(path: &Path) -> String {
     path.to_string_lossy().replace(',', ",,")
 }
 
-/// A connection for commands to QEMU. Its methods block.
+/// A QMP connection to QEMU. All methods block.
 pub(super) struct Qmp(BufReader<UnixStream>);
 
 impl Qmp {

@@ -21,7 +21,7 @@ use crate::guest::{GuestAction, GuestMessage};
 use crate::launch::{LaunchSpec, Outcome, SecretValues};
 use crate::time::unix_time;
 
-/// The interval at which files that can change are looked at, and a request to shut down is repeated.
+/// The interval for polling files for changes, and for repeating a shutdown request.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Returns the disk in the directory of a volume.
@@ -29,7 +29,7 @@ pub(super) fn volume_disk(directory: &Path) -> PathBuf {
     directory.join("disk.ext4")
 }
 
-/// Runs a virtual machine to its end.
+/// Runs a virtual machine until it exits.
 pub(super) async fn run(
     monitor: &mut Monitor,
     spec: &LaunchSpec,
@@ -148,7 +148,7 @@ impl RunningMachine {
             let mut is_ready = monitor.console.has_ready_marker();
             let messages = monitor.console.take_messages();
             let mut end = None;
-            // A guest with a system of its own has no program that could end.
+            // A guest with its own init system has no main process that could exit.
             if self.machine.ready.is_none() {
                 for message in messages.iter() {
                     match serde_json::from_str(message) {
@@ -192,7 +192,7 @@ impl RunningMachine {
         }
     }
 
-    /// Asks the guest to end. If that fails, the supervisor kills it after the grace period.
+    /// Asks the guest to shut down. If it does not, the supervisor kills it after the grace period.
     fn request_stop(&self) {
         let channel = self.machine.channel.clone();
         match (&self.machine.guest.program, self.machine.hardware.vmm) {

@@ -41,7 +41,7 @@ pub(super) fn take(host: &DriverHost, unit: &Unit, files: &BootFiles, file: &Pat
     taken.context("take a snapshot")
 }
 
-/// Lets the machine of the QEMU in the working directory go on, once that has read its snapshot. Returns false if it is too early.
+/// Resumes the VM of the QEMU in the working directory, once it has loaded its snapshot. Returns false if it has not yet.
 pub(super) fn resume() -> io::Result<bool> {
     let mut qmp = Qmp::connect(qemu::SOCKET.as_ref())?;
     if qmp.execute("query-status", &json!({}))?["status"] == "inmigrate" {

@@ -26,7 +26,7 @@ pub(super) struct VmSpec {
     pub(super) hardware: Hardware,
     pub(super) forwards: Vec<Forward>,
     pub(super) channel: GuestChannel,
-    /// The text on the console that shows that the guest is ready; `None` if Icefield's program says it.
+    /// The console output that marks the guest as ready; `None` if the guest agent reports readiness.
     pub(super) ready: Option<String>,
     pub(super) boot_timeout: Millis,
     pub(super) snapshot: Option<PathBuf>,
@@ -38,7 +38,7 @@ pub(super) struct VmSpec {
     pub(super) has_changing_files: bool,
 }
 
-/// A virtual machine, regardless of the program that runs it.
+/// The virtual hardware of a VM, independent of the VMM.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Hardware {
     pub(super) vmm: Vmm,
@@ -60,7 +60,7 @@ pub(super) struct Hardware {
 pub(super) enum Disk {
     /// A shared file, which the guest cannot change.
     ReadOnly(PathBuf),
-    /// A shared file. What the guest writes is kept apart, and lost at its end.
+    /// A copy-on-write view of a shared file. The guest's writes are discarded when it exits.
     Copy(PathBuf),
     /// The replica's identity.
     Identity,
@@ -68,11 +68,11 @@ pub(super) enum Disk {
     Volume(PathBuf, Bytes),
 }
 
-/// The way to Icefield's program in the guest.
+/// The control channel to the guest agent.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) struct GuestChannel {
     pub(super) address: SocketAddr,
-    /// The secret without which the guest does not answer. Every program of the node can reach the address.
+    /// The token that authenticates requests, since any process on the node can reach the address.
     pub(super) token: String,
 }
 
@@ -87,7 +87,7 @@ impl Hardware {
         let identity = device(disks.len() - 2);
         let tools = device(disks.len() - 1);
         disks.extend(files.packages.iter().map(|(disk, _)| Disk::ReadOnly(disk.clone())));
-        // After a panic the guest restarts at once, which ends the VMM.
+        // After a panic the guest reboots immediately, which makes the VMM exit.
         let reboot = if vm.vmm == Vmm::Qemu { "t" } else { "k" };
         let mut cmdline =
             format!("console=ttyS0 quiet loglevel=3 panic=-1 reboot={reboot} icefield.identity={identity}");

@@ -24,7 +24,7 @@ const LOAD_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 /// An image whose packages are on this node.
 pub(crate) struct NodeImage {
-    /// The name of everything that is made of it: see [`is_orphaned`].
+    /// The name of all artifacts derived from the image; see [`is_orphaned`].
     pub(crate) name: String,
     config: PathBuf,
     layers: Vec<PathBuf>,
@@ -88,7 +88,7 @@ impl NodeImage {
         });
         delete(&layouts)?;
         if pulled.is_err() {
-            // The next command deletes the half of a layer that a killed Podman has left in the storage.
+            // The next command deletes any partial layer that a killed Podman has left in its storage.
             let _ = run_tool(podman.command().args(["image", "prune", "--force"]), Podman::TIMEOUT);
         }
         pulled.context("unpack its image")?;
@@ -150,7 +150,7 @@ impl NodeImage {
         // Without `=`, an entry would import variables of Podman's own environment.
         let env: Vec<&String> = settings.env.iter().flatten().filter(|entry| entry.contains('=')).collect();
         let config = json!({
-            // Podman knows an image by the hash of this, and two images must not have the same.
+            // Podman identifies an image by its config digest, which must be unique.
             "author": self.name,
             "architecture": given["architecture"],
             "os": "linux",
@@ -213,7 +213,7 @@ impl ImageSettings {
         }
     }
 
-    /// Returns the signal that the image wants to be stopped with. It is SIGTERM if a service could not declare that one.
+    /// Returns the image's `STOPSIGNAL`, or SIGTERM if that signal is not supported.
     pub(crate) fn stop_signal(&self) -> StopSignal {
         let wanted = self.stop_signal.as_deref().unwrap_or_default().to_ascii_uppercase();
         let is_wanted = |word: &str, signal: StopSignal| {

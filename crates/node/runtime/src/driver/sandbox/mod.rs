@@ -1,8 +1,8 @@
 //! The parts that containers and virtual machines share.
 //!
-//! The supervisor of such a replica does not start the program itself, but a `Monitor`. That process starts Podman or the
-//! virtual machine, passes output and signals on, and writes to the replica's directory when the program is ready and how it has
-//! ended ([`RunProgress`]). Everything that it starts stays its descendant, so killing the replica needs no other program.
+//! The supervisor of such a replica starts a `Monitor` rather than the workload itself. The monitor starts Podman or the VMM, forwards
+//! output and signals, and records readiness and the exit status in the replica's directory ([`RunProgress`]). Everything that it starts
+//! stays its descendant, so the replica can be killed without external tools.
 
 mod image;
 mod monitor;
@@ -41,7 +41,7 @@ pub const ENDPOINTS: &str = "/run/icefield/endpoints";
 /// The directory in a virtual machine with the replica's files.
 pub const FILES: &str = "/run/icefield/files";
 
-/// Returns a driver's order for a sandbox. `closure` is the one that must stay in the store while it runs.
+/// Builds the driver spec for a sandbox. `closure` must stay in the store while it runs.
 pub(super) fn build_spec(
     launch: &Launch<'_>,
     closure: Option<PathBuf>,
@@ -69,13 +69,13 @@ pub(super) fn settings<T: DeserializeOwned>(spec: &LaunchSpec) -> io::Result<T> 
     T::deserialize(&sandbox.settings).context("read the launch spec")
 }
 
-/// Returns the numbers that the ports of a replica have for its program. `on_node` are those that they have on the node.
+/// Returns a replica's port numbers inside its sandbox. `on_node` are the host ports.
 pub fn inner_ports(unit: &Unit, on_node: &BTreeMap<Name, u16>) -> BTreeMap<Name, u16> {
     let published = |name: &Name| unit.run.published()?.get(name).copied();
     on_node.iter().map(|(name, number)| (name.clone(), published(name).unwrap_or(*number))).collect()
 }
 
-/// Returns the DNS settings for a replica; `None` if the agent answers no DNS, or the replica needs port 53 itself.
+/// Returns the DNS settings for a replica; `None` if the agent serves no DNS, or the replica needs port 53 itself.
 pub(super) fn resolver(host: &DriverHost, launch: &Launch<'_>) -> Option<Resolver> {
     if inner_ports(launch.unit, &launch.incarnation.ports).values().any(|port| *port == 53) {
         return None;

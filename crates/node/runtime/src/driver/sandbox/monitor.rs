@@ -17,10 +17,10 @@ use crate::data::ReplicaDir;
 use crate::launch::{ExecError, Outcome};
 use crate::process::signal_descendants;
 
-/// The signals that tell a program to read its files again.
+/// The signals that tell a process to reload its config files.
 const RELOAD_SIGNALS: [Signal; 4] = [Signal::HUP, Signal::USR1, Signal::USR2, Signal::WINCH];
 
-/// The process that stands for a container or a virtual machine: the parent of everything that belongs to it.
+/// The process that represents a container or virtual machine, and is the ancestor of all its processes.
 pub(crate) struct Monitor {
     pub(crate) console: Console,
     progress: RunProgress,
@@ -41,9 +41,9 @@ pub(crate) struct Monitor {
 pub(crate) enum MonitorEvent {
     /// A child has ended, or there was output.
     Changed,
-    /// The supervisor asks the program to end.
+    /// The supervisor has requested a stop.
     Stop,
-    /// The agent has changed a file of the program, which is to get this signal.
+    /// The agent has changed a config file; forward this reload signal.
     Reload(Signal),
     /// The deadline has passed.
     Deadline,
@@ -118,7 +118,7 @@ impl Monitor {
         self.progress.set_ready()
     }
 
-    /// Copies output and reaps children until something has happened. Dropping the future loses nothing.
+    /// Copies output and reaps children until the next event. It is cancel-safe.
     ///
     /// # Errors
     /// The supervisor is gone.
@@ -154,7 +154,7 @@ impl Monitor {
         Ok(MonitorEvent::Changed)
     }
 
-    /// Copies what is in the pipe now. A program that writes without a pause cannot keep this busy.
+    /// Drains the pipe's current content. A process that writes continuously cannot keep this busy.
     fn drain_output(&mut self) {
         let mut rest = vec![0; rustix::io::ioctl_fionread(&self.output).map_or(0, |length| length as usize)];
         if let Ok(length) = rustix::io::read(&self.output, &mut rest) {

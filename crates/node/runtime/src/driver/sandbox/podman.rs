@@ -40,10 +40,10 @@ pub(crate) struct Podman {
 }
 
 impl Podman {
-    /// The time that a command may take which does not copy an image. Commands wait for each other.
+    /// The timeout for commands that do not copy an image. It includes waiting for other Podman commands.
     pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
-    /// Returns the agent's Podman, if it was set up since the machine started.
+    /// Returns the agent's Podman, if it was set up since the last boot.
     pub(crate) fn find(dirs: &DataDir) -> Option<Self> {
         Self::recorded(dirs).filter(Self::is_set_up)
     }
@@ -51,7 +51,7 @@ impl Podman {
     /// Returns the agent's Podman, and sets it up if necessary.
     pub(crate) fn open(host: &DriverHost) -> io::Result<Self> {
         let program = host.tool("podman")?;
-        // Of the runtimes, only runc knows groups that are relative to its own, which version 1 needs.
+        // Only runc supports cgroup paths relative to its own, which cgroup v1 requires.
         let runtime = if has_cgroup_v1() { host.tool("runc").ok() } else { None };
         let path = host.tool_path.clone();
         let home = host.base_env.get("HOME").cloned();
@@ -85,7 +85,7 @@ impl Podman {
         self.unshare(self.command(), program)
     }
 
-    /// Deletes all that the agent with this directory has of Podman. No container may run.
+    /// Deletes all Podman state of the agent with this data directory. No container may be running.
     pub(crate) fn remove(dirs: &DataDir) {
         let Some(podman) = Self::find(dirs) else { return };
         let removed = run_tool(podman.command().args(["rm", "--all", "--force", "--time=0"]), Self::TIMEOUT);
@@ -119,7 +119,7 @@ impl Podman {
         fs::set_permissions(self.memory.join("overlay-containers"), fs::Permissions::from_mode(0o711))?;
         // Since version 4.8, Podman has a database of SQLite instead of the directory `libpod`.
         symlink(self.memory.join("libpod/db.sql"), storage.join("db.sql"))?;
-        // Without root, the first command leaves a process that keeps the user namespace. It must not belong to a replica.
+        // The first rootless command leaves a pause process that holds the user namespace. It must not belong to a replica.
         run_tool(self.command().args(["images", "--quiet"]), Self::TIMEOUT).context("use Podman")
     }
 
@@ -161,7 +161,7 @@ impl Podman {
         deleted.context(format_args!("delete {}", self.directory.display()))
     }
 
-    /// Ends the process that keeps the user namespace, and deletes the directory in memory.
+    /// Kills the pause process, and deletes the runtime directory.
     fn remove_memory(&self) {
         for file in ["tmp/pause.pid", "libpod/tmp/pause.pid"] {
             let pid = fs::read_to_string(self.memory.join(file)).ok().and_then(|pid| pid.trim().parse::<u32>().ok());

@@ -7,8 +7,7 @@ use crate::context::Context as _;
 use crate::data::ReplicaDir;
 use crate::launch::Outcome;
 
-/// The files in which a monitor says that its program is ready, and how it has ended. They are opened in advance, because the
-/// monitor may give up the right to do so.
+/// The files in which a monitor records readiness and the exit status. They are opened in advance, because the monitor may drop privileges.
 pub struct RunProgress {
     ready: File,
     outcome: File,
@@ -34,7 +33,7 @@ impl RunProgress {
         fs::metadata(dirs.ready()).is_ok_and(|file| file.len() > 0)
     }
 
-    /// Returns how the program has ended, if its monitor has lived to see that.
+    /// Returns the outcome, if the monitor survived to record it.
     pub fn outcome(dirs: &ReplicaDir) -> Option<Outcome> {
         serde_json::from_slice(&fs::read(dirs.outcome()).ok()?).ok()
     }

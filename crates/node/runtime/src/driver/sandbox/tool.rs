@@ -11,14 +11,14 @@ use rustix::process::{Pid, PidfdFlags, Signal, kill_process_group, pidfd_open};
 
 use crate::context::Context as _;
 
-/// The number of bytes at the end of a program's errors that are kept.
+/// The number of trailing stderr bytes that are kept.
 const MAX_STDERR: usize = 4 << 10;
 /// The free space in bytes that must stay on a disk. Logs, volumes and records need it more.
 const RESERVED_BYTES: u64 = 256 << 20;
-/// The interval at which the free space is looked at.
+/// The interval at which the free space is polled.
 const INTERVAL: Timespec = Timespec { tv_sec: 0, tv_nsec: 50_000_000 };
 
-/// Runs a program to its end, for `limit` at most.
+/// Runs a command to completion, with the timeout `limit`.
 ///
 /// # Errors
 /// It fails or takes longer. The message is the last line of its errors.
@@ -31,7 +31,7 @@ pub(crate) fn run_tool_into(command: &mut Command, output: impl Into<Stdio>, lim
     run(command.stdout(output), limit, || Ok(()))
 }
 
-/// Runs a program like [`run_tool`], and ends it before it has filled the disk with `directory`.
+/// Like [`run_tool`], but kills the command before it fills the disk that contains `directory`.
 pub(crate) fn run_tool_on(directory: &Path, command: &mut Command, limit: Duration) -> io::Result<()> {
     check_free_space(directory)?;
     run(command.stdout(Stdio::null()), limit, || check_free_space(directory))

@@ -22,7 +22,7 @@ const SOCKET: &str = "slirp.sock";
 /// The time that slirp4netns may take to start.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A port of the node that leads into a sandbox.
+/// A host port that is forwarded into a sandbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Forward {
     pub(crate) protocol: Protocol,
@@ -91,7 +91,7 @@ pub(crate) enum Tap {
     Bridged,
 }
 
-/// A network in user space (slirp4netns) for the namespace of a process. It needs no privileges, and changes nothing on the node.
+/// User-mode networking (slirp4netns) for a process's network namespace. It needs no privileges, and changes nothing on the host.
 pub(crate) struct UserNetwork {
     pub(crate) process: Pid,
 }
