@@ -140,7 +140,7 @@ pub(crate) fn max_udp_length(query: &[u8], client: Client) -> usize {
     }
 }
 
-/// The largest number of labels in a name of ours: `_http._tcp.web.shop.prod.icefield`.
+/// The maximum number of labels in a name of ours: `_http._tcp.web.shop.prod.icefield`.
 const MAX_LABELS: usize = 6;
 
 /// Writes the labels of `name` in lower case to `text`, without the root label, and makes `labels` refer to them.

@@ -24,7 +24,7 @@ pub enum Forward {
 }
 
 impl Forward {
-    /// Returns the present resolvers, without the server's own address `own`.
+    /// Returns the current resolvers, without the server's own address `own`.
     fn resolvers(&self, own: SocketAddr) -> Vec<SocketAddr> {
         let mut resolvers = match self {
             Self::To(resolvers) => resolvers.clone(),
@@ -46,7 +46,7 @@ pub(crate) struct Forwarder {
 }
 
 impl Forwarder {
-    /// The largest number of queries in progress. It also ends forwarding loops between resolvers.
+    /// The maximum number of queries in progress. It also ends forwarding loops between resolvers.
     const MAX_QUERIES: usize = 256;
     /// The timeout for each resolver.
     const TIMEOUT: Duration = Duration::from_millis(1_500);

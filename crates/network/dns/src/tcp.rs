@@ -11,10 +11,10 @@ use crate::answer::Transport;
 use crate::client::Client;
 use crate::resolver::Resolver;
 
-/// The largest number of open connections. Further ones have to wait.
+/// The maximum number of open connections. Further ones have to wait.
 const MAX_CONNECTIONS: usize = 64;
 
-/// The largest number of open connections from other machines. Further ones are closed immediately.
+/// The maximum number of open connections from other machines. Further ones are closed immediately.
 const MAX_REMOTE_CONNECTIONS: usize = 32;
 
 /// The timeout for reading the next query, and for writing an answer.

@@ -11,7 +11,7 @@ use rand::{Rng as _, SeedableRng as _};
 
 use crate::replica::{Load, Replica};
 
-/// The most replicas that one request or connection tries.
+/// The maximum number of replicas that one request or connection tries.
 pub(crate) const MAX_ATTEMPTS: usize = 3;
 /// The maximum factor by which latency skews the load between two replicas. A few slow requests must not send all traffic to one replica.
 const MAX_LATENCY_BIAS: f32 = 8.0;

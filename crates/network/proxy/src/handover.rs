@@ -1,4 +1,4 @@
-//! The channel between the supervisor and a worker, which is the worker's standard input.
+//! The channel between the supervisor and a worker, which is the worker's stdin.
 //!
 //! The supervisor sends each listening socket with its name, and then a message without a socket. The worker replies once it is serving,
 //! and then sends a heartbeat every second. Closing the channel tells the worker to drain: it stops accepting, and exits after its last
@@ -71,7 +71,7 @@ pub(crate) fn signal(channel: impl AsFd) -> io::Result<()> {
 
 /// Tells the worker to drain by closing the supervisor's half of the channel. Heartbeats still arrive.
 pub(crate) fn request_drain(channel: impl AsFd) {
-    // The worker may have ended already.
+    // The worker may have exited already.
     let _ = rustix::net::shutdown(channel, rustix::net::Shutdown::Write);
 }
 

@@ -19,7 +19,7 @@ pub struct ListeningPort {
     is_udp: bool,
 }
 
-/// The error for a text that is not a [`ListeningPort`].
+/// The error for a string that is not a [`ListeningPort`].
 #[derive(Debug, thiserror::Error)]
 #[error("invalid port: expected NAME=NUMBER/PROTOCOL, such as https=443/tcp")]
 pub struct InvalidPort;

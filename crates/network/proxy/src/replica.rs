@@ -21,7 +21,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 pub(crate) struct Replica {
     pub(crate) address: SocketAddr,
-    /// Its service, if it is reached through the mesh's proxy on its node.
+    /// Its service, if it is reached through the mesh proxy on its node.
     pub(crate) tunnel: Option<ServiceName>,
     pub(crate) pool: Pool,
     /// Limits concurrent tunnel handshakes, because the remote proxy limits them too.

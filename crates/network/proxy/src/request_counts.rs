@@ -10,7 +10,7 @@ use hyper::StatusCode;
 use icefield_spec::{GatewayReport, RoutedRequests, ServiceName};
 use parking_lot::Mutex;
 
-/// The time between two reports.
+/// The interval between reports.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Global, so that the counters survive routing table reloads.

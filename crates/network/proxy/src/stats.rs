@@ -10,7 +10,7 @@ const BASELINE_DECAY_SECS: f32 = 300.0;
 const LATENCY_FLOOR: f32 = 0.001;
 /// The latency that a failure counts as. Otherwise a replica that fails fast would attract all requests.
 const FAILURE_PENALTY: f32 = 0.1;
-/// The number of failures in a row that make an outlier.
+/// The number of consecutive failures that make an outlier.
 const OUTLIER_THRESHOLD: u32 = 5;
 /// The initial and maximum ejection time. It doubles with each ejection until a request succeeds.
 const EJECTION_TIME: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(60));
@@ -20,7 +20,7 @@ const SLOW_START: Duration = Duration::from_secs(15);
 const RETRY_BUDGET: (f32, f32, f32) = (0.2, 10.0, 200.0);
 
 pub(crate) struct ReplicaStats {
-    /// The peak EWMA of the latency (as in Finagle): it jumps up at once, and decays with time. All latencies are in seconds.
+    /// The peak EWMA of the latency (as in Finagle): it jumps up immediately, and decays with time. All latencies are in seconds.
     peak: f32,
     measured: Instant,
     /// The average of the last few latencies, and its value without overload; `None` before the first response.

@@ -139,7 +139,7 @@ impl Supervisor {
         let (channel, theirs) = handover::channel()?;
         let mut command = Command::new(program);
         let process = command.arg0("icefield").args(&self.arguments).stdin(theirs).kill_on_drop(true).spawn()?;
-        // The command holds the worker's end of the channel, which would hide that the worker has ended.
+        // The command holds the worker's end of the channel, which would hide that the worker has exited.
         drop(command);
         handover::send(&channel, &self.listeners)?;
         Ok(Worker { process, missed_heartbeats: 0, channel })

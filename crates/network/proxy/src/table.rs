@@ -135,7 +135,7 @@ impl Table {
         Self { gateway: Arc::clone(&config.gateway), certificates, rates, rules, streams, mesh: MeshTable::default() }
     }
 
-    /// Returns the most specific rule for a request: the host counts before the path. `host` is in small letters, without a port.
+    /// Returns the most specific rule for a request: the host counts before the path. `host` is in lower case, without a port.
     pub(crate) fn find(&self, host: &str, path: &str) -> Option<&Arc<Rule>> {
         let domain = host.find('.').map(|dot| &host[dot..]);
         let mut rules = [Some(host), domain, Some("")].into_iter().filter_map(|key| self.rules.get(key?)).flatten();

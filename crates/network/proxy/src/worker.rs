@@ -25,7 +25,8 @@ use crate::{ProxyFiles, certificates, handover, http, mesh, request_counts, stre
 
 /// The maximum number of concurrent mesh handshakes. An unauthenticated client can make each use 80 KiB.
 const MAX_UNAUTHENTICATED: u32 = 800;
-/// The most threads that look for the callers of new connections. A burst of them would otherwise start hundreds, each with a heap.
+/// The maximum number of threads that look for the callers of new connections. A burst of them would otherwise start hundreds, each with a
+/// heap.
 const BLOCKING_THREADS: usize = 4;
 
 /// The state that all connections of a worker share.

@@ -88,7 +88,7 @@ impl NodeSetup {
         let ScheduledFlow { vlan, priority, .. } = flow;
         let name = format!("flow{vlan}");
         let own = priority + KERNEL_PRIORITIES;
-        // A frame that is longer than its window would block its queue for ever. IPv4 needs 68 bytes.
+        // A frame that is longer than its window would block its queue forever. IPv4 needs 68 bytes.
         let mtu = (flow.declared.bytes + 28).max(68);
         let up = format!("ip link set {device} up");
         if !self.start.contains(&up) {

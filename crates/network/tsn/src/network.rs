@@ -58,7 +58,7 @@ pub struct Switch {
     pub ports: Vec<String>,
     /// The time from the end of a frame's arrival until it can be sent on.
     pub latency: Nanos,
-    /// The most entries that the gate list of a port can have.
+    /// The maximum number of entries that the gate list of a port can have.
     pub entries: u32,
 }
 

@@ -12,7 +12,7 @@ use crate::{Link, Network, Part, PeriodicFlow, PortName, Reason, Rejection, Shap
 
 /// The priority of the first flow of each station. Further ones get lower priorities.
 pub(crate) const TOP_PRIORITY: u8 = 7;
-/// The most entries that `tc` of iproute2 6.1 can give to `taprio`.
+/// The maximum number of entries that `tc` of iproute2 6.1 can give to `taprio`.
 const TC_ENTRIES: u32 = 31;
 
 /// The windows of all flows. Cycles and periods count from time 0 of TAI.

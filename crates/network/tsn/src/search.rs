@@ -18,9 +18,9 @@ const MAX_STEPS: u64 = 20_000_000;
 const STEPS_PER_WINDOW: u64 = 20;
 /// The maximum number of times that the search starts over.
 const MAX_RESTARTS: usize = 500;
-/// The most routes that are tried for a flow, beside the least loaded one and the fastest one.
+/// The maximum number of routes that are tried for a flow, beside the least loaded one and the fastest one.
 const MAX_DETOURS: usize = 4;
-/// The most links of a route. It limits the size of the files that are written.
+/// The maximum number of links of a route. It limits the size of the files that are written.
 const MAX_HOPS: usize = 64;
 
 /// The time for which a flow has a port to itself, in nanoseconds.
@@ -210,7 +210,7 @@ impl Search<'_> {
         if path.latency > flow.deadline.get() {
             return None;
         }
-        // The number of windows in a row that are free at this offset.
+        // The number of consecutive windows that are free at this offset.
         let mut free = 0;
         for window in path.windows.clone().iter().cycle() {
             if free == path.windows.len() {

@@ -8,7 +8,7 @@ use icefield_spec::{Name, Nanos, is_interface};
 use crate::{Link, Network, Part, PeriodicFlow, PortName, Reason, Rejection, Switch};
 
 pub(crate) const SECOND: u64 = 1_000_000_000;
-/// The most periods of a flow in one cycle.
+/// The maximum number of periods of a flow in one cycle.
 const MAX_PERIODS: u64 = 10_000;
 const MAX_LINKS: usize = 4_096;
 const LAST_VLAN: usize = 4_094;

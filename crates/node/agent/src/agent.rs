@@ -31,11 +31,11 @@ use crate::shutdown::Shutdown;
 use crate::volumes::removal;
 use crate::{AgentConfig, AgentError, DnsConfig, GuestConfig, NixConfig, ServiceUsers, format};
 
-/// The number of attempts to lock the data directory, and the pause between them.
+/// The number of attempts to lock the data directory, and the delay between them.
 const LOCK_ATTEMPTS: u32 = 20;
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// A running agent. Dropping it has the same effect as killing it: its replicas go on.
+/// A running agent. Dropping it has the same effect as killing it: its replicas keep running.
 #[derive(Debug)]
 pub struct Agent {
     api: SocketAddr,
@@ -153,13 +153,13 @@ impl Agent {
         AgentError::Failed
     }
 
-    /// Shuts the agent down, and returns when it has ended.
+    /// Shuts the agent down, and returns when it has exited.
     ///
     /// # Errors
     /// If it failed before.
     pub async fn shut_down(mut self, how: Shutdown) -> Result<(), AgentError> {
         if let Some(shutdown) = self.shutdown.take() {
-            // If nobody receives this, the agent has ended already.
+            // If nobody receives this, the agent has exited already.
             let _ = shutdown.send(how);
         }
         (&mut self.work).await.map_err(|_| AgentError::Failed)

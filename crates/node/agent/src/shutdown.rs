@@ -7,7 +7,7 @@ use tokio::time::timeout;
 /// The fate of the replicas when the agent shuts down.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Shutdown {
-    /// The replicas go on, and the next agent adopts them.
+    /// The replicas keep running, and the next agent adopts them.
     Leave,
     /// The replicas are stopped first, each within its grace period.
     Stop,

@@ -37,7 +37,7 @@ impl Cgroups {
         let mut take = |own: Option<PathBuf>, controller: &str| match own {
             Some(own) => match create_group(&own, instance) {
                 Ok(directory) => {
-                    // This only tests that the group can be created: a node without replicas must leave nothing behind.
+                    // This only tests that the cgroup can be created: a node without replicas must leave nothing behind.
                     remove_empty_parents(&directory.join("group"));
                     Some(directory)
                 }
@@ -68,7 +68,7 @@ impl Cgroups {
         self.missing.as_deref()
     }
 
-    /// Creates the groups of one replica. Returns their directories, the one that limits memory first.
+    /// Creates the cgroups of one replica. Returns their directories, the one that limits memory first.
     pub fn create(&self, replica: &str, cpu: Cpu, memory: Bytes) -> io::Result<Vec<PathBuf>> {
         let mut made = Vec::new();
         for (directory, settings) in self.settings(cpu, memory) {
@@ -85,12 +85,12 @@ impl Cgroups {
         Ok(made)
     }
 
-    /// Changes the limits of groups that [`Self::create`] has returned, while their processes run.
+    /// Changes the limits of cgroups that [`Self::create`] has returned, while their processes run.
     pub fn resize(&self, groups: &[PathBuf], cpu: Cpu, memory: Bytes) -> io::Result<()> {
         groups.iter().zip(self.settings(cpu, memory)).try_for_each(|(group, (_, settings))| write(group, &settings))
     }
 
-    /// Returns the directory of each hierarchy that is used, with the settings for a group in it.
+    /// Returns the directory of each hierarchy that is used, with the settings for a cgroup in it.
     fn settings(&self, cpu: Cpu, memory: Bytes) -> impl Iterator<Item = (&PathBuf, Vec<Setting>)> {
         let wanted = [
             (&self.unified, setting::unified(cpu, memory, task_limit(memory))),
@@ -100,7 +100,7 @@ impl Cgroups {
         wanted.into_iter().filter_map(|(directory, settings)| Some((directory.as_ref()?, settings)))
     }
 
-    /// Removes the groups of a replica whose processes have ended, and the agent's own groups above them if those are empty.
+    /// Removes the cgroups of a replica whose processes have exited, and the agent's own cgroups above them if those are empty.
     pub fn remove(groups: &[PathBuf]) {
         let others = groups.first().map(|group| in_all_hierarchies(group)).unwrap_or_default();
         for group in groups {
@@ -111,7 +111,7 @@ impl Cgroups {
             }
             remove_empty_parents(group);
         }
-        // A runtime fails if the directories above are removed while it creates a group, so they stay until the last replica is gone.
+        // A runtime fails if the directories above are removed while it creates a cgroup, so they stay until the last replica is gone.
         let is_last = groups.first().and_then(|group| group.parent()).is_some_and(|above| !above.exists());
         for group in others {
             let _ = remove_with_subgroups(&group);
@@ -224,7 +224,7 @@ fn delegate(own: &Path, instance: &str) -> Result<PathBuf, CgroupError> {
     Ok(directory)
 }
 
-/// An error of creating the agent's cgroups.
+/// An error while creating the agent's cgroups.
 #[derive(Debug, thiserror::Error)]
 enum CgroupError {
     #[error("cannot create {}: {source}", directory.display())]

@@ -1,6 +1,6 @@
 use std::path::{Path, PathBuf};
 
-/// The directory beneath the agent's own group for all groups that Icefield creates.
+/// The directory beneath the agent's own cgroup for all cgroups that Icefield creates.
 pub(crate) const DIRECTORY: &str = "icefield";
 
 /// The directories of the cgroups that the calling process belongs to.
@@ -41,7 +41,7 @@ impl OwnCgroups {
     }
 }
 
-/// Returns the directories of a process's groups in all hierarchies, from the same files as [`OwnCgroups::parse`].
+/// Returns the directories of a process's cgroups in all hierarchies, from the same files as [`OwnCgroups::parse`].
 pub(crate) fn own_directories(mounts: &str, groups: &str) -> Vec<PathBuf> {
     let own = |mount: CgroupMount<'_>| {
         let group = match mount.kind {
@@ -82,7 +82,7 @@ fn unescape(text: &str) -> String {
     text.replace("\\040", " ").replace("\\011", "\t").replace("\\012", "\n").replace("\\134", "\\")
 }
 
-/// Returns the group in the hierarchy with `controller`, from lines like `4:memory:/a/b`. Version 2 has the line `0::/a/b`.
+/// Returns the cgroup in the hierarchy with `controller`, from lines like `4:memory:/a/b`. Cgroup v2 has the line `0::/a/b`.
 fn group_of<'a>(groups: &'a str, controller: &str) -> Option<&'a str> {
     groups.lines().find_map(|line| {
         let (_, line) = line.split_once(':')?;
@@ -94,7 +94,7 @@ fn group_of<'a>(groups: &'a str, controller: &str) -> Option<&'a str> {
 /// Returns the directory of `group`, if the mount shows it: a mount may show only the part of the hierarchy below `root`.
 fn own_directory(mount: &CgroupMount<'_>, group: &str) -> Option<PathBuf> {
     let within = Path::new(group).strip_prefix(mount.root).ok()?;
-    // An agent that has moved into a group of its own (see `Cgroups`) counts as a member of the group above.
+    // An agent that has moved into a cgroup of its own (see `Cgroups`) counts as a member of the cgroup above.
     let mut directory = PathBuf::from(&mount.point);
     directory.extend(within.components().take_while(|part| part.as_os_str() != DIRECTORY));
     Some(directory)

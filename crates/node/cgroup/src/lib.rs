@@ -1,7 +1,7 @@
 //! Memory and CPU limits with cgroups, where this process may create them. They limit replicas on agents, and builds on git endpoints.
 //!
-//! Groups are created beneath the agent's own, so that limits of the agent also apply to its replicas:
-//! `OWN/icefield/INSTANCE/REPLICA`. Version 2 is used if its controllers are delegated there, else version 1.
+//! Cgroups are created beneath the agent's own, so that limits of the agent also apply to its replicas: `OWN/icefield/INSTANCE/REPLICA`.
+//! Cgroup v2 is used if its controllers are delegated there, else cgroup v1.
 
 mod group;
 mod hierarchy;

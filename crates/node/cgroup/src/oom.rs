@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::OFlags;
 
-/// Returns the cgroups in which the OOM killer kills single processes rather than the whole group.
+/// Returns the cgroups in which the OOM killer kills single processes rather than the whole cgroup.
 pub fn without_group_oom(groups: &[PathBuf]) -> Vec<PathBuf> {
     let is_single = |group: &&PathBuf| {
         // Only cgroup v1 has the first file. In v2, the second file holds the setting.
@@ -21,7 +21,7 @@ pub fn oom_kills(groups: &[PathBuf]) -> u64 {
         let text = fs::read_to_string(path).ok()?;
         text.lines().find_map(|line| line.strip_prefix("oom_kill ")?.trim().parse::<u64>().ok())
     };
-    // The file of version 1 is tried first, because only there does an agent poll the counters of all its replicas.
+    // The file of cgroup v1 is tried first, because only there does an agent poll the counters of all its replicas.
     let of_group =
         |group: &PathBuf| ["memory.oom_control", "memory.events"].iter().find_map(|file| count(group.join(file)));
     groups.iter().filter_map(of_group).sum()
@@ -51,7 +51,7 @@ pub fn last_killed(groups: &[PathBuf]) -> Option<(String, u32)> {
 fn killed_in(record: &str, groups: &[PathBuf]) -> Option<(String, u32)> {
     let (_, killed) = record.split_once(";oom-kill:")?;
     let field = |name: &str| killed.split(',').find_map(|field| field.trim().strip_prefix(name));
-    // The kernel does not know where the groups are mounted, so only the ends of the paths are the same.
+    // The kernel does not know where the cgroups are mounted, so only the ends of the paths are the same.
     let end =
         |path: &Path| -> Vec<_> { path.components().rev().take(2).map(|part| part.as_os_str().to_owned()).collect() };
     let group = end(Path::new(field("task_memcg=")?));

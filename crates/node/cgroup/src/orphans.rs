@@ -24,7 +24,7 @@ impl OrphanProcesses {
         oom_kills(&self.groups) > self.kills_before
     }
 
-    /// Kills every process in the groups and returns their number.
+    /// Kills every process in the cgroups and returns their number.
     pub fn kill(&self) -> usize {
         let mut found = 0;
         for group in with_subgroups(&self.groups) {

@@ -1,4 +1,4 @@
-//! The groups that a container runtime creates within those of a replica.
+//! The cgroups that a container runtime creates within those of a replica.
 
 use std::fs;
 use std::io;
@@ -21,7 +21,7 @@ pub fn has_cgroup_v1() -> bool {
 pub fn path_for_runtime(groups: &[PathBuf]) -> Option<PathBuf> {
     let below = relative_path(groups.first()?)?;
     if is_cgroup_v1(groups.first()?) {
-        // The agent's group has another path in each hierarchy. A relative path begins there.
+        // The agent's cgroup has another path in each hierarchy. A relative path begins there.
         return Some(below);
     }
     let group = groups.first()?;
@@ -35,12 +35,12 @@ pub fn path_for_runtime(groups: &[PathBuf]) -> Option<PathBuf> {
 /// systemd's hierarchy runc ignores that failure, and can then never run a command in the container.
 pub fn prepare_for_runtime(groups: &[PathBuf]) {
     for group in groups.first().map(|group| in_all_hierarchies(group)).unwrap_or_default() {
-        // The runtime reports it if it needs a group that cannot be created.
+        // The runtime reports it if it needs a cgroup that cannot be created.
         let _ = create_directories(&group);
     }
 }
 
-/// Returns the group for the processes that run a container, given that of its replica.
+/// Returns the cgroup for the processes that run a container, given that of its replica.
 pub fn group_for_monitor(group: &Path) -> io::Result<PathBuf> {
     if is_cgroup_v1(group) {
         return Ok(group.to_owned());
@@ -50,7 +50,7 @@ pub fn group_for_monitor(group: &Path) -> io::Result<PathBuf> {
     fs::create_dir_all(&own).map(|()| own)
 }
 
-/// Returns the groups that Podman has made for a container within those of its replica.
+/// Returns the cgroups that Podman has made for a container within those of its replica.
 pub fn groups_of_container(groups: &[PathBuf]) -> Vec<PathBuf> {
     with_subgroups(groups).into_iter().filter(|group| is_podmans(group)).collect()
 }
@@ -81,7 +81,7 @@ pub fn delegate_to_container(pid: u32, owner: u32) -> io::Result<()> {
         .try_for_each(|file| chown(group.join(file), Some(owner), Some(owner)))
 }
 
-/// Returns `groups` and the groups within them, outer ones first.
+/// Returns `groups` and the cgroups within them, outer ones first.
 pub fn with_subgroups(groups: &[PathBuf]) -> Vec<PathBuf> {
     let mut all = groups.to_vec();
     let mut at = 0;
@@ -95,8 +95,8 @@ pub fn with_subgroups(groups: &[PathBuf]) -> Vec<PathBuf> {
     all
 }
 
-/// Returns the directories with the name of a replica's group in all hierarchies of version 1. A runtime creates them even where the
-/// agent has none.
+/// Returns the directories with the name of a replica's cgroup in all hierarchies of cgroup v1. A runtime creates them even where the agent
+/// has none.
 pub(crate) fn in_all_hierarchies(group: &Path) -> Vec<PathBuf> {
     let Some(below) = relative_path(group) else { return Vec::new() };
     if !is_cgroup_v1(group) {

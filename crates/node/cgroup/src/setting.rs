@@ -5,7 +5,7 @@ use icefield_spec::{Bytes, Cpu};
 pub(crate) struct Setting {
     pub(crate) file: &'static str,
     pub(crate) value: String,
-    /// True if the group is useless without this setting.
+    /// True if the cgroup is useless without this setting.
     pub(crate) required: bool,
 }
 
@@ -13,7 +13,7 @@ const fn setting(file: &'static str, value: String, required: bool) -> Setting {
     Setting { file, value, required }
 }
 
-/// Returns the settings for version 2. One core is the default weight, 100.
+/// Returns the settings for cgroup v2. One core is the default weight, 100.
 pub(crate) fn unified(cpu: Cpu, memory: Bytes, tasks: Option<u64>) -> Vec<Setting> {
     let mut settings = vec![
         setting("memory.max", memory.get().to_string(), true),
@@ -25,12 +25,12 @@ pub(crate) fn unified(cpu: Cpu, memory: Bytes, tasks: Option<u64>) -> Vec<Settin
     settings
 }
 
-/// Returns the settings for the memory controller of version 1.
+/// Returns the settings for the memory controller of cgroup v1.
 pub(crate) fn memory(memory: Bytes) -> Vec<Setting> {
     vec![setting("memory.limit_in_bytes", memory.get().to_string(), true)]
 }
 
-/// Returns the settings for the CPU controller of version 1. One core is the default share, 1024.
+/// Returns the settings for the CPU controller of cgroup v1. One core is the default share, 1024.
 pub(crate) fn cpu(cpu: Cpu) -> Vec<Setting> {
     let shares = u128::from(cpu.millis()) * 1024 / 1000;
     vec![setting("cpu.shares", shares.clamp(2, 262_144).to_string(), true)]

@@ -13,7 +13,7 @@ pub const CHRONY_ADDRESS: &str = "127.0.0.1:323";
 /// The timeout for one request. It is sent up to [`MAX_ATTEMPTS`] times.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(400);
 const MAX_ATTEMPTS: u32 = 3;
-/// The most sources that are asked about.
+/// The maximum number of sources that are asked about.
 const MAX_SOURCES: u32 = 32;
 /// The lengths of a reply's header, and of the longest reply that is needed.
 const HEADER_LENGTH: usize = 28;

@@ -11,7 +11,7 @@ use icefield_spec::{MAX_DRIFT_PPM, Nanos, Timestamp, clock_grade};
 
 use crate::chrony::{Reading, Tracking};
 
-/// The time between two measurements.
+/// The interval between measurements.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(2);
 /// The time for which the last estimate stays valid while chrony restarts.
 const RESTART_GRACE: Duration = Duration::from_secs(30);
@@ -23,7 +23,7 @@ const UPDATES_AFTER_STEP: u8 = 2;
 /// A reading of the machine's two clocks.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Moment {
-    /// The time since 1970.
+    /// The time since the Unix epoch.
     pub(crate) wall: Duration,
     /// The monotonic time just before that was read.
     pub(crate) monotonic: Duration,

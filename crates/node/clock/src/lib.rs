@@ -19,7 +19,7 @@
 //! # Invariants
 //!
 //! - Only chrony sets a running node's clock. Leases depend on the rates of clocks, and never on their offsets.
-//! - An error bound is absent or true, never guessed. A worse grade counts at once, and a better one only after a while.
+//! - An error bound is absent or true, never guessed. A worse grade counts immediately, and a better one only after a while.
 //! - The state has only grades, and only for nodes with a declared source. Offsets and bounds are observations.
 
 mod chrony;

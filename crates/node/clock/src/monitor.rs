@@ -14,7 +14,7 @@ use crate::estimator::{Estimator, INTERVAL, Moment};
 use crate::segment::Segment;
 use crate::{chrony, receiver};
 
-/// The time between two measurements on a machine without chrony. It doubles with each, up to [`MAX_INTERVAL`].
+/// The interval between measurements on a machine without chrony. It doubles with each, up to [`MAX_INTERVAL`].
 const IDLE_INTERVAL: Duration = Duration::from_secs(6);
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -37,7 +37,7 @@ pub struct ClockMeter {
 }
 
 impl ClockMeter {
-    /// The time between two measurements that grades are made for.
+    /// The interval between measurements that grades are made for.
     pub const INTERVAL: Duration = INTERVAL;
 
     /// Creates a meter that asks the chrony at this address.
@@ -106,7 +106,7 @@ async fn measure(
         let mut report = meter.measure().await;
         report.receiver = problems.borrow_and_update().clone().map(Into::into);
         let opened = match segment.take() {
-            // The bound that an earlier agent has left must be withdrawn.
+            // The bound that a previous agent has left must be withdrawn.
             None if report.bound.is_some() || config.segment.exists() => Some(Segment::open(&config.segment)),
             open => open.map(Ok),
         };
@@ -159,7 +159,7 @@ fn read(clock: ClockId) -> Duration {
     clock_gettime(clock).try_into().unwrap_or_default()
 }
 
-/// Returns the time since 1970 by the machine's clock.
+/// Returns the time since the Unix epoch by the machine's clock.
 pub(crate) fn wall() -> Duration {
     read(ClockId::Realtime)
 }

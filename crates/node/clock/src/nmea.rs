@@ -9,7 +9,7 @@ use nmea::{ParseResult, parse_bytes};
 const MAX_SENTENCE_LENGTH: usize = 120;
 /// The period of the week number that GPS transmits, in microseconds: 1,024 weeks.
 const WEEK_ROLLOVER: i64 = 1_024 * 7 * 86_400 * 1_000_000;
-/// A time before this code was written, in microseconds since 1970: the begin of 2026. Dates are right until August 2045, so a
+/// A time before this code was written, in microseconds since the Unix epoch: the begin of 2026. Dates are right until August 2045, so a
 /// release should move it forward.
 const PIVOT: i64 = 1_767_225_600 * 1_000_000;
 /// The number of consecutive sentences that must agree before the last one is used, and their tolerance.
@@ -32,14 +32,14 @@ pub(crate) enum Sentence {
 pub(crate) struct SentenceReader {
     /// The sentence so far; empty between sentences.
     line: Vec<u8>,
-    /// The last offset, and the number of sentences in a row that agree with it.
+    /// The last offset, and the number of consecutive sentences that agree with it.
     run: (i64, u8),
-    /// The receiver's last time, in microseconds since 1970.
+    /// The receiver's last time, in microseconds since the Unix epoch.
     time: i64,
 }
 
 impl SentenceReader {
-    /// Takes the bytes that have arrived at `now` since 1970. Returns the last RMC sentence that they complete.
+    /// Takes the bytes that have arrived at `now` since the Unix epoch. Returns the last RMC sentence that they complete.
     pub(crate) fn feed(&mut self, bytes: &[u8], now: Duration) -> Option<Sentence> {
         let mut last = None;
         for &byte in bytes {

@@ -34,7 +34,7 @@ pub struct RateMonitor {
 }
 
 impl RateMonitor {
-    /// Notes that a request was `sent`, and its response with the server's time `received`. Both count from any fixed moment.
+    /// Records that a request was `sent`, and its response with the server's time `received`. Both count from any fixed moment.
     pub fn note(&mut self, sent: Duration, received: Duration, server: ServerTime) {
         let now = Exchange { sent, received, server };
         let anchors = self.anchors.filter(|[first, _]| first.server.clock == server.clock);
@@ -73,7 +73,7 @@ mod tests {
 
     use super::*;
 
-    /// Notes a heartbeat at `second` by the server's clock, with a node's clock that shows `local` then.
+    /// Records a heartbeat at `second` by the server's clock, with a node's clock that shows `local` then.
     fn beat(watch: &mut RateMonitor, second: u64, local: f64, [there, back]: [f64; 2]) {
         let server = ServerTime { clock: 1, now: Timestamp::from_millis(second * 1_000) };
         watch.note(Duration::from_secs_f64(local + 9.0 - there), Duration::from_secs_f64(local + 9.0 + back), server);

@@ -47,7 +47,7 @@ pub(crate) fn is_for_agent(receiver: &GpsReceiver) -> bool {
     !receiver.gpsd || !GPSD_DIRECTORIES.iter().any(|directory| Path::new(directory).join("gpsd").exists())
 }
 
-/// Feeds the chrony at `socket` for ever, and keeps the present problem in `problem`.
+/// Feeds the chrony at `socket` forever, and keeps the current problem in `problem`.
 pub(crate) async fn feed(receiver: &GpsReceiver, socket: &Path, problem: &watch::Sender<Option<String>>) {
     let report = |error: Option<ReceiverError>| {
         problem.send_replace(error.map(|error| format!("{} {error}", receiver.device)));

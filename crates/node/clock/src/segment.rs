@@ -34,7 +34,7 @@ pub(crate) struct Segment {
 }
 
 impl Segment {
-    /// Opens or creates the segment. Readers of an earlier agent's segment go on without noticing.
+    /// Opens or creates the segment. Readers of a previous agent's segment go on without noticing.
     ///
     /// # Errors
     /// The file cannot be written, or belongs to another agent or to ClockBound's own daemon.

@@ -11,8 +11,8 @@ pub struct Account {
     pub uid: u32,
     /// The ID of its primary group.
     pub gid: u32,
-    /// The group of its processes, if the service declares another one than `gid`. The replica's own directories belong to `gid` all
-    /// the same, so that nobody else in that group can enter them.
+    /// The group of its processes, if the service declares another one than `gid`. The replica's own directories belong to `gid` anyway, so
+    /// that nobody else in that group can enter them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub group: Option<u32>,
     /// The supplementary groups.

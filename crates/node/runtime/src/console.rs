@@ -2,7 +2,7 @@ use std::io::{self, Stdout, Write};
 
 /// The maximum number of bytes that are inspected per line.
 const MAX_LINE_LENGTH: usize = 1_024;
-/// The most messages that are kept.
+/// The maximum number of messages that are kept.
 const MAX_MESSAGES: usize = 16;
 
 /// Forwards a sandbox's output to the log, and scans it for readiness, kernel panics and messages from the guest agent.
@@ -14,7 +14,7 @@ pub(crate) struct Console<W = Stdout> {
     line: Vec<u8>,
     /// The part of the current line that is held back, because the line may be a message.
     held: Vec<u8>,
-    /// The text that shows that the guest is ready.
+    /// The string that shows that the guest is ready.
     ready_marker: Option<String>,
     has_ready_marker: bool,
     messages: Vec<String>,
@@ -97,7 +97,7 @@ impl<W: Write> Console<W> {
     }
 
     fn forward(&mut self, bytes: &[u8]) {
-        // Without a supervisor, the monitor ends anyway.
+        // Without a supervisor, the monitor exits anyway.
         let _: io::Result<()> = self.log.write_all(bytes).and_then(|()| self.log.flush());
     }
 

@@ -71,7 +71,7 @@ impl Gzip {
     pub(super) fn poll_frame(&mut self, context: &mut Context<'_>) -> Polled {
         let Some(encoder) = &mut self.encoder else { return Poll::Ready(None) };
         let chunk = match ready!(Pin::new(&mut self.plain).poll_frame(context)).transpose()?.map(Frame::into_data) {
-            // Each piece is flushed, because the next one may take long.
+            // Each chunk is flushed, because the next one may take long.
             Some(Ok(data)) => {
                 encoder.write_all(&data).and_then(|()| encoder.flush()).map(|()| std::mem::take(encoder.get_mut()))
             }

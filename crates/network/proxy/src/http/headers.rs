@@ -125,7 +125,7 @@ pub(super) fn forward(headers: &mut HeaderMap, client: Client, host: HeaderValue
     headers.insert(hyper::header::HOST, host);
 }
 
-/// True if two names in small letters are the same to a server that reads `_` and `.` as `-`, as PHP does.
+/// True if two names in lower case are the same to a server that reads `_` and `.` as `-`, as PHP does.
 pub(super) fn same_name(one: &str, other: &str) -> bool {
     let dashed = |byte: u8| if byte == b'_' || byte == b'.' { b'-' } else { byte };
     one.len() == other.len() && one.bytes().map(dashed).eq(other.bytes().map(dashed))

@@ -27,7 +27,7 @@ use super::incoming::{IncomingBody};
 use crate::mesh::{Identity, NotConnected, open_tunnel};
 use crate::replica::{Load, Replica};
 
-/// The most idle connections to one replica.
+/// The maximum number of idle connections to one replica.
 const MAX_IDLE: usize = 1_024;
 /// The time for which an idle connection is kept.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -105,7 +105,7 @@ enum Source {
 pub(super) enum SendError {
     /// Nothing was sent and the request still has its body, so it is safe to retry.
     NotSent,
-    /// No rule of the mesh allows the connection.
+    /// No mesh rule allows the connection.
     Denied,
     /// The replica may have acted on the request.
     Failed,

@@ -290,7 +290,7 @@ impl Drop for Exchange {
         };
         let _ = self.connection.cancelled.fetch_update(Relaxed, Relaxed, count);
         let Some((method, uri, version)) = self.logged.as_deref() else { return };
-        // The query is left out, because it often holds tokens.
+        // The query is omitted, because it often holds tokens.
         let method = method.as_str();
         let path = uri.path();
         let method = &method[..method.len().min(16)];

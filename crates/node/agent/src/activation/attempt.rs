@@ -20,9 +20,9 @@ pub(super) struct Attempt {
     pub(super) generation: GenerationNumber,
     /// The current step.
     pub(super) step: Step,
-    /// The machine's boot id when this attempt was begun or last resumed.
+    /// The machine's boot ID when this attempt was begun or last resumed.
     boot: String,
-    /// The system to go back to; known from [`Step::SetProfile`] on.
+    /// The system to roll back to; known from [`Step::SetProfile`] on.
     pub(super) before: Option<PreviousSystem>,
     /// True if the activation requires a reboot.
     pub(super) restart: bool,
@@ -35,11 +35,11 @@ pub(super) struct Attempt {
     deadline: Option<Deadline>,
     /// The time at which the confirmation began.
     pub(super) since: Uptime,
-    /// The reason why the attempt failed or went back.
+    /// The reason why the attempt failed or rolled back.
     pub(super) reason: String,
 }
 
-/// The system that a node can go back to.
+/// The system that a node can roll back to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct PreviousSystem {
     pub(super) system: StorePath,
@@ -77,7 +77,7 @@ pub(super) enum MachineChange {
 }
 
 impl Attempt {
-    /// Begins an attempt. If the node already has and runs the system, the attempt is complete at once.
+    /// Begins an attempt. If the node already has and runs the system, the attempt is complete immediately.
     pub(super) fn begin(
         desired: PlannedSystem,
         generation: GenerationNumber,
@@ -153,7 +153,7 @@ impl Attempt {
             (Step::Reboot | Step::RebootBack, Ok(())) => {}
             (Step::Fetch, Err(error)) if self.tries + 1 >= MAX_TRIES => self.fail(error),
             (Step::Verify, Err(error)) => self.fail(error),
-            // A later try can fail because the switch of an earlier agent is still running, so it is repeated.
+            // A later try can fail because the switch of a previous agent is still running, so it is repeated.
             (Step::Switch, Err(error)) if self.tries == 0 || self.is_past_deadline(clock) => {
                 self.roll_back(error, machine, clock)
             }
@@ -283,7 +283,7 @@ impl Attempt {
         self.since = clock.uptime;
     }
 
-    /// Begins to go back to the previous system, if there is one.
+    /// Begins to roll back to the previous system, if there is one.
     pub(super) fn roll_back(&mut self, reason: String, machine: &MachineState, clock: &Clock) {
         let Some(before) = &self.before else {
             return self.fail(format!("{reason}; no previous system to roll back to"));

@@ -2,23 +2,23 @@ use icefield_runtime::time::Uptime;
 use icefield_spec::{Millis, Timestamp};
 use serde::{Deserialize, Serialize};
 
-/// The current time, in a form that is still useful after a restart of the machine.
+/// The current time, in a form that is still useful after a reboot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Clock {
     /// The wall-clock time.
     pub(super) wall: Timestamp,
-    /// The machine's boot id.
+    /// The machine's boot ID.
     pub(super) boot: String,
-    /// The time since the machine's start.
+    /// The time since boot.
     pub(super) uptime: Uptime,
 }
 
 /// A deadline that survives a reboot.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Deadline {
-    /// The machine's boot id when this was set. With another boot id, `wall` counts instead of `uptime`.
+    /// The machine's boot ID when this was set. With another boot ID, `wall` counts instead of `uptime`.
     boot: String,
-    /// The time since the machine's start.
+    /// The time since boot.
     uptime: Uptime,
     /// The same deadline in wall-clock time.
     wall: Timestamp,

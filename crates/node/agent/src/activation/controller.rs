@@ -211,7 +211,7 @@ impl Activation {
         }
     }
 
-    /// Carries out a change. Returns false if the sender of `input` is gone.
+    /// Executes a change. Returns false if the sender of `input` is gone.
     #[tracing::instrument(name = "activation", skip_all, fields(step = ?step))]
     async fn execute(
         &mut self,
@@ -279,7 +279,7 @@ impl Activation {
                     }
                 }
             }
-            // A system that is no longer wanted must not be restored.
+            // A system that is no longer desired must not be restored.
             Step::Active if input.desired.as_ref().is_some_and(|desired| attempt.is_for(desired)) => {
                 self.correct_drift(&machine).await;
             }

@@ -39,7 +39,7 @@ pub struct SystemConfig {
     pub switch: Vec<String>,
     /// The command that reboots the machine.
     pub reboot: Vec<String>,
-    /// The file with the machine's boot id: `/proc/sys/kernel/random/boot_id`.
+    /// The file with the machine's boot ID: `/proc/sys/kernel/random/boot_id`.
     pub boot_id: PathBuf,
 }
 
@@ -51,7 +51,7 @@ pub(super) struct Host {
     root: PathBuf,
     /// Fetches systems from other nodes, if this node does that.
     pub(super) exchange: Option<Arc<Exchange>>,
-    /// The standard input of every command. It identifies commands that have outlived their agent.
+    /// The stdin of every command. It identifies commands that have outlived their agent.
     input: PathBuf,
     /// The stdin of a detached switch, which is meant to outlive its agent.
     detached_input: PathBuf,
@@ -109,7 +109,7 @@ impl Host {
         Some(PreviousSystem { system: resolve_link(&self.config.profile)?, number })
     }
 
-    /// Carries out an action. `limit` applies to each of its commands.
+    /// Executes an action. `limit` applies to each of its commands.
     ///
     /// # Errors
     /// One of its commands failed.
@@ -223,7 +223,7 @@ impl Host {
         Ok(String::from_utf8_lossy(&output.stdout).into_owned())
     }
 
-    /// Runs a command with the file `input` as its standard input. `to` is its standard output and its standard error.
+    /// Runs a command with the file `input` as its stdin. `to` is its stdout and its stderr.
     async fn output(
         &self,
         command: &[String],
@@ -250,7 +250,7 @@ impl Host {
         let group = child.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?));
         let Ok(output) = tokio::time::timeout(limit, child.wait_with_output()).await else {
             if let Some(group) = group {
-                // The child was not waited for, so its process id cannot have been reused.
+                // The child was not waited for, so its PID cannot have been reused.
                 let _ = kill_process_group(group, Signal::KILL);
             }
             orphans::kill_all(input);
@@ -277,7 +277,7 @@ fn check_status(command: &[String], status: ExitStatus, output: &[u8]) -> Result
     Err(HostError::Failed { program: name_of(command), status, output })
 }
 
-/// An error of changing the machine.
+/// An error while changing the machine.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum HostError {
     #[error("the command is empty")]

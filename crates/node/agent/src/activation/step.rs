@@ -29,7 +29,7 @@ pub(super) enum Step {
     RebootBack,
     /// The previous system is active again.
     RolledBack,
-    /// The system was never switched to, or the node could not go back.
+    /// The system was never switched to, or the node could not roll back.
     Failed,
 }
 

@@ -100,14 +100,14 @@ impl Model {
         }
     }
 
-    /// True if a system is completely active: in the profile, running, and used at the machine's next start.
+    /// True if a system is completely active: in the profile, running, and used at the next boot.
     fn is_fully_active(&self, letter: char) -> bool {
         let path = system(letter);
         self.running == path && self.next == path && self.profile.as_ref().is_some_and(|profile| profile.system == path)
     }
 }
 
-/// Carries out the actions of an attempt until it has none.
+/// Executes the actions of an attempt until it has none.
 fn run(model: &mut Model, attempt: &mut Attempt, mut fails: impl FnMut(Step) -> bool) {
     for _ in 0..100 {
         let Some(action) = attempt.action() else { return };
@@ -256,7 +256,7 @@ proptest! {
             let boots = model.boots;
             match attempt.action() {
                 Some(action) => {
-                    // Going back never fails here, because there is no other way out.
+                    // Rolling back never fails here, because there is no other way out.
                     let way_back = matches!(attempt.step, Step::RestoreProfile | Step::SwitchBack | Step::RebootBack);
                     let fails = what == 0 && !way_back;
                     if done && !fails {

@@ -98,7 +98,7 @@ impl AgentLoop {
                 self.meter.facts().record_fetch(closure.result.is_err());
                 self.requirements.closures.record(closure);
                 self.request_missing();
-                // The plan may have changed while it was fetched.
+                // The node config may have changed while it was fetched.
                 self.release_closures();
             }
             AgentEvent::UnitPrepared(unit) => {

@@ -17,7 +17,7 @@ pub(super) struct NodeFirewall {
 }
 
 impl AgentLoop {
-    /// Requests the rules for the plan, and returns the replicas that wait for them, each with the reason.
+    /// Requests the rules for the node config, and returns the replicas that wait for them, each with the reason.
     pub(super) fn request_firewall(&self) -> BTreeMap<ReplicaId, String> {
         let (Some(firewall), Some(plan)) = (&self.firewall, self.generation.plan()) else { return BTreeMap::new() };
         let wanted = NodePorts::of(plan, self.runs.ports());

@@ -1,4 +1,4 @@
-//! The agent's main loop: receives events, lets `core` decide, and carries out the decisions.
+//! The agent's main loop: receives events, lets `core` decide, and executes the decisions.
 
 mod shutdown;
 mod event;
@@ -154,7 +154,7 @@ impl AgentLoop {
         }
     }
 
-    /// Adopts the replicas that an earlier agent left.
+    /// Adopts the replicas that a previous agent left.
     #[tracing::instrument(name = "adopt_replicas", skip_all, fields(node = %self.config.node))]
     pub(crate) async fn adopt(&mut self) -> io::Result<()> {
         for (id, dirs) in self.launcher.dirs.known_replicas()? {
@@ -187,7 +187,7 @@ impl AgentLoop {
         if self.generation.accept_saved(self.now()) {
             self.apply_generation();
         }
-        // An earlier agent may have ended before it updated the files of its replicas.
+        // A previous agent may have exited before it updated the files of its replicas.
         self.schedule_file_check();
         let next = self.act();
         let mut link = self.connect(listeners, alarms.heartbeats);
@@ -210,7 +210,7 @@ impl AgentLoop {
         while !(self.stopping && self.state.is_stopped()) {
             tokio::select! {
                 Some(event) = self.events.recv() => match self.on_routine_check(&event) {
-                    // Fast path: the rest of the loop visits all replicas, which would be quadratic if done for every check.
+                    // Fast path: the rest of the loop visits all replicas, which would be quadratic if done forevery check.
                     Some(check) => {
                         next = Some(next.map_or(check, |next| next.min(check)));
                         continue;

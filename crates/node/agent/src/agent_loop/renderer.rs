@@ -19,7 +19,7 @@ pub(super) struct Renderer {
     busy: BTreeSet<ReplicaId>,
 }
 
-/// The reason for which files are rendered.
+/// The reason why files are rendered.
 #[derive(Debug)]
 pub(crate) enum RenderPurpose {
     /// The replica is about to start as this incarnation.

@@ -14,7 +14,7 @@ use crate::files::RenderedFile;
 use crate::replica::{NumberedRunEvent, RunEvent, used_ports_from};
 
 impl AgentLoop {
-    /// Begins to start a replica: at once, or after its templates are rendered.
+    /// Begins to start a replica: immediately, or after its templates are rendered.
     pub(super) fn start(&mut self, id: &ReplicaId, incarnation: Incarnation) -> Result<(), StartError> {
         let plan = self.generation.plan().ok_or_else(|| StartError::retryable("no node config has been received"))?;
         let drafts = self.launcher.draft_files(plan, id, id, &incarnation, &self.requirements.secrets)?;

@@ -31,7 +31,7 @@ pub(super) struct Runs {
     mounter: Mounter,
     /// See [`AgentConfig::shim_command`].
     shim: Vec<OsString>,
-    /// A PEM file with the CAs that this node trusts.
+    /// The node's CA bundle, in PEM format.
     authorities: Arc<Path>,
 }
 
@@ -139,7 +139,7 @@ impl Runs {
         });
     }
 
-    /// Continues a run whose units an earlier agent began to start.
+    /// Continues a run whose units a previous agent began to start.
     pub(super) fn resume_start(&self, run: &Run, tasks: &mut Tasks) {
         let Some(units) = run.spec.units.clone() else { return };
         let spec = Arc::clone(&run.spec);
@@ -148,14 +148,14 @@ impl Runs {
         self.follow(run, started, tasks);
     }
 
-    /// Continues a run whose container or virtual machine was not ready yet when an earlier agent ended.
+    /// Continues a run whose container or virtual machine was not ready yet when a previous agent exited.
     pub(super) fn resume_sandbox(&self, run: &Run, process: Process, watch: RunWatch, tasks: &mut Tasks) {
         let spec = Arc::clone(&run.spec);
         let dirs = run.dirs.clone();
         self.follow(run, async move { await_ready(&dirs, &spec, process, watch).await }, tasks);
     }
 
-    /// Cleans up after a run that has ended.
+    /// Cleans up after a run that has exited.
     pub(super) async fn release(&self, run: &Run) {
         release(&self.mounter, &run.spec, run.dirs.clone()).await;
     }
@@ -215,7 +215,7 @@ impl Runs {
         tasks.spawn(async move {
             let last = match started.await {
                 Ok((process, mut watch)) => {
-                    // Sending fails only if the agent has ended.
+                    // Sending fails only if the agent has exited.
                     let _ = events.send(event(&spec, RunEvent::Started(process.clone())));
                     let (outcome, exit) = wait_for_exit(&dirs, &spec, &process, &mut watch).await;
                     RunEvent::Ended(outcome, exit)
@@ -252,7 +252,7 @@ impl Runs {
         let is_nixos = spec.sandbox.as_ref().is_some_and(|sandbox| sandbox.driver == "nixos");
         let checks_units = is_nixos && kind == CheckKind::Readiness;
         if checks_units || matches!(health.probe, Probe::Exec { .. }) {
-            // An earlier agent may have started the process, so its secrets are read from its environment.
+            // A previous agent may have started the process, so its secrets are read from its environment.
             secrets = spec.secret.as_ref().map(|secret| secret.names.clone()).zip(run.process.clone());
             let with = |role: &str| [&self.shim[..], &[role.into(), run.dirs.root().into()]].concat();
             replica.shim = with("check");
@@ -307,8 +307,8 @@ fn event(spec: &LaunchSpec, event: RunEvent) -> AgentEvent {
     AgentEvent::Run(NumberedRunEvent { id: spec.replica.clone(), run: spec.run, event })
 }
 
-/// Has the driver clean up after a run, and unmounts its volumes. A failure is only logged: the replica has ended all the same, and
-/// its next run uses the mount that is left.
+/// Has the driver clean up after a run, and unmounts its volumes. A failure is only logged: the replica has exited anyway, and its next run
+/// uses the mount that is left.
 async fn release(mounter: &Mounter, spec: &Arc<LaunchSpec>, dirs: ReplicaDir) {
     if spec.sandbox.is_some() {
         let spec = Arc::clone(spec);

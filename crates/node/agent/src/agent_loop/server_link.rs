@@ -45,11 +45,11 @@ pub(super) struct ServerLink {
     report: watch::Sender<Report>,
     /// The number of the generation that the agent has.
     generation: watch::Sender<GenerationNumber>,
-    /// The number of the newest generation, as a server tells.
+    /// The number of the newest generation, as reported by a server.
     newest: watch::Sender<GenerationNumber>,
-    /// The revisions of the cluster's trusted and revoked certificates, as a server tells.
+    /// The revisions of the cluster's trusted and revoked certificates, as reported by a server.
     trust: watch::Sender<Option<TrustRevisions>>,
-    /// The revision of the list of servers, as a server tells.
+    /// The revision of the list of servers, as reported by a server.
     server_list: watch::Sender<Option<Revision>>,
     /// The services whose endpoints the replicas use.
     used: watch::Sender<BTreeSet<ServiceName>>,

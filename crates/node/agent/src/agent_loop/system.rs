@@ -54,7 +54,7 @@ impl NodeSystem {
         self.reports.as_ref().map(|reports| reports.borrow().clone())
     }
 
-    /// Returns when there is a new report.
+    /// Waits until there is a new report.
     pub(super) async fn changed(&mut self) {
         if let Some(reports) = &mut self.reports
             && reports.changed().await.is_ok()

@@ -17,7 +17,7 @@ use crate::volumes::{
     DesiredVolume, NodeVolumes, Oversized, ReplicaVolumes, Scan, SentVolume, VolumeLimit, VolumeStore,
 };
 
-/// The time between two scans of a node with volumes. A replica whose disk is mounted late starts after at most this.
+/// The interval between scans of a node with volumes. A replica whose disk is mounted late starts after at most this.
 const SCAN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// The result and the schedule of volume scans.

@@ -17,7 +17,7 @@ pub(super) struct KnownServers {
 }
 
 impl KnownServers {
-    /// The least time between two surveys, so that nobody can make agents flood their servers.
+    /// The minimum time between two surveys, so that nobody can make agents flood their servers.
     const MIN_SURVEY_INTERVAL: Duration = Duration::from_secs(1);
 
     pub(super) fn new(keyring: Keyring, configured: Vec<String>) -> Self {

@@ -28,7 +28,7 @@ pub(super) struct LogLines {
     later: VecDeque<PathBuf>,
     filter: LineFilter,
     times: TimestampReader,
-    /// The file of the last piece, and the position after that piece.
+    /// The file of the last chunk, and the position after that chunk.
     inode: u64,
     end: u64,
     /// The beginning of a line whose end has not been read yet.
@@ -107,7 +107,7 @@ impl LineFilter {
 }
 
 impl LogLines {
-    /// The number of pieces that one step reads at most.
+    /// The number of chunks that one step reads at most.
     const MAX_CHUNKS_PER_STEP: usize = 16;
     /// The size of the found lines in bytes at which a step ends.
     const MAX_BYTES_PER_STEP: usize = 64 << 10;
@@ -228,7 +228,7 @@ impl LogLines {
         Ok(true)
     }
 
-    /// Reads the times of a piece.
+    /// Reads the times of a chunk.
     fn find_times(&mut self, chunk: &Chunk) {
         // A log that systemd writes is truncated when it is full.
         if chunk.inode != self.inode || chunk.start < self.end {

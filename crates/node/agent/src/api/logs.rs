@@ -8,12 +8,12 @@ use icefield_fs::untrusted::nonblocking;
 use icefield_runtime::log::rotated;
 use icefield_spec::Timestamp;
 
-/// A piece of a log file.
+/// A chunk of a log file.
 #[derive(Debug, Default)]
 pub(super) struct Chunk {
     /// The inode of the file.
     pub(super) inode: u64,
-    /// The position of the piece in the file, in bytes.
+    /// The position of the chunk in the file, in bytes.
     pub(super) start: u64,
     /// The output; empty if there is none yet.
     pub(super) bytes: Vec<u8>,
@@ -57,7 +57,7 @@ impl LogReader {
         &self.path
     }
 
-    /// Returns the next piece of output; empty if there is none yet.
+    /// Returns the next chunk of output; empty if there is none yet.
     pub(super) fn next(&mut self) -> io::Result<Chunk> {
         loop {
             let Some(file) = &mut self.file else {

@@ -25,7 +25,7 @@ pub(crate) struct FetchedClosure {
     pub(crate) peer_problems: Vec<String>,
 }
 
-/// An error of fetching a closure.
+/// An error while fetching a closure.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FetchError {
     /// Nix failed, with the most informative line of its output.

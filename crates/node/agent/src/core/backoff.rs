@@ -74,7 +74,7 @@ impl Backoff {
         policy.backoff_after(self.failures, self.worked).duration()
     }
 
-    /// Returns the number of failures in a row.
+    /// Returns the number of consecutive failures.
     pub(super) const fn failures(&self) -> u32 {
         self.failures
     }

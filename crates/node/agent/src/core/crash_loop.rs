@@ -1,6 +1,6 @@
 use std::time::Duration;
 
-/// The failures in a row that make a crash loop.
+/// The consecutive failures that make a crash loop.
 const CRASH_THRESHOLD: u32 = 3;
 /// The uptime after which a failure starts a new count.
 const STABLE_UPTIME: Duration = Duration::from_secs(300);

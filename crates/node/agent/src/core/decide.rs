@@ -6,7 +6,7 @@ use icefield_spec::{Health, Unit};
 use super::replica::{Phase, Replica};
 use super::{CheckKind, NodeState, Timings};
 
-/// A step that the agent must carry out.
+/// A step that the agent must execute.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Action {
     /// Start a process; [`super::Event::Started`] or `NotStarted` must follow.
@@ -15,7 +15,7 @@ pub(crate) enum Action {
     Stop { id: ReplicaId },
     /// Kill a process.
     Kill { id: ReplicaId },
-    /// Run a check; [`super::Event::Checked`] must follow, if the process does not end first.
+    /// Run a check; [`super::Event::Checked`] must follow, if the process does not exit first.
     Probe { id: ReplicaId, kind: CheckKind, health: Health },
     /// Delete what is left of a replica that is no longer planned.
     Remove { id: ReplicaId },
@@ -24,7 +24,7 @@ pub(crate) enum Action {
 /// The target state of the whole node.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum NodeTarget<'a> {
-    /// No plan is known: running replicas go on, and nothing is started.
+    /// No node config is known: running replicas keep running, and nothing is started.
     Unknown,
     /// The replicas of this plan run.
     Plan(&'a NodeConfig),
@@ -57,7 +57,7 @@ impl<'a> NodeTarget<'a> {
     }
 }
 
-/// Returns the actions to carry out now, and the time to call this again if nothing happens before.
+/// Returns the actions to execute now, and the time to call this again if nothing happens before.
 ///
 /// It records its decisions in `state`, so it does not return the same action twice.
 pub(crate) fn decide(desired: NodeTarget<'_>, state: &mut NodeState, now: Moment) -> (Vec<Action>, Option<Moment>) {
@@ -111,7 +111,7 @@ fn step(
     let other = match &target {
         // A job that has begun never runs again, even if its node's address changes.
         ReplicaTarget::Run(_, _, unit) if unit.once && has_begun => false,
-        // The running process goes on as long as its successor cannot be started.
+        // The running process keeps running as long as its successor cannot be started.
         ReplicaTarget::Run(..) if waits && !replica.is_down() => false,
         ReplicaTarget::Run(plan, desired, _) => replica.incarnation.as_ref().is_none_or(|own| !own.is_of(plan, desired)),
         ReplicaTarget::Unknown => false,

@@ -87,7 +87,7 @@ pub(super) struct HealthState {
     healthy_since: Option<Moment>,
     /// True if it was ever healthy.
     was_healthy: bool,
-    /// The number of failed checks in a row.
+    /// The number of consecutive failed checks.
     failures: u32,
     /// The time of the next check; `None` while a result is awaited.
     next_check: Option<Moment>,

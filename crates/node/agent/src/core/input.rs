@@ -17,7 +17,7 @@ pub(crate) enum InitialState {
         grace: Millis,
         drain: Millis,
         restarts: u32,
-        /// The number of failures in a row before this process.
+        /// The number of consecutive failures before this process.
         failures: u32,
         pid: Option<u32>,
         ran_for: Duration,

@@ -35,7 +35,7 @@ impl NodeState {
         }
     }
 
-    /// Adds a replica in the state in which an earlier agent left it.
+    /// Adds a replica in the state in which a previous agent left it.
     pub(crate) fn adopt(&mut self, id: ReplicaId, found: InitialState, now: Moment) {
         self.replicas.insert(id, Replica::found(found, now));
     }
@@ -45,7 +45,7 @@ impl NodeState {
         self.fence = self.fence.max(until);
     }
 
-    /// Sets the replicas that cannot be started for now, each with what it waits for. Running processes go on, even if they should
+    /// Sets the replicas that cannot be started for now, each with what it waits for. Running processes keep running, even if they should
     /// be replaced.
     pub(crate) fn set_waiting(&mut self, waiting: BTreeMap<ReplicaId, String>) {
         self.waiting = waiting;

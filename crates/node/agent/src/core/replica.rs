@@ -53,7 +53,7 @@ enum JobProgress {
     Unknown,
     /// A process was started, or may have been.
     Started,
-    /// The job has ended, or could not be started.
+    /// The job has finished, or could not be started.
     Done(Exit),
 }
 
@@ -61,8 +61,8 @@ enum JobProgress {
 pub(super) enum Phase {
     /// No process runs, and none is being started.
     Down {
-        /// The time to start one; `None` for a job that has ended, and for a replica that this agent cannot run as planned
-        /// or that has failed too often.
+        /// The time to start one; `None` for a job that has finished, and for a replica that this agent cannot run as planned or that has
+        /// failed too often.
         due: Option<Moment>,
         failed: bool,
     },
@@ -192,7 +192,7 @@ impl Replica {
         self.job.is_some()
     }
 
-    /// True if this is a job that has ended.
+    /// True if this is a job that has finished.
     pub(super) const fn is_done(&self) -> bool {
         matches!(self.job, Some(JobProgress::Done(_)))
     }

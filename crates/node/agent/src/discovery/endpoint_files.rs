@@ -79,7 +79,7 @@ impl EndpointFiles {
         real.filter(|path| !kept.contains(path)).for_each(|path| drop(record::delete(&path)));
     }
 
-    /// Returns the revision of the endpoints that an earlier agent wrote for `service`. If there are none, it creates the file.
+    /// Returns the revision of the endpoints that a previous agent wrote for `service`. If there are none, it creates the file.
     fn load(&self, path: &Path, service: &ServiceName) -> Option<Revision> {
         // A link leads to the file of a namespace, which is about another service.
         let found = if path.is_symlink() { Ok(None) } else { record::read::<Vec<Endpoint>>(path) };

@@ -155,7 +155,7 @@ impl Discovery {
                     true
                 }
             };
-            // A server that answers at once instead of waiting must not be flooded.
+            // A server that responds immediately instead of waiting must not be flooded.
             if !has_changes && sent.elapsed() < self.timings.retry {
                 sleep(self.timings.retry).await;
             }

@@ -82,7 +82,7 @@ pub(crate) struct Exchange {
 #[derive(Clone)]
 struct Download {
     fetcher: Arc<Fetcher>,
-    /// The packing of a package that is unpacked here. Until it has ended, the fetcher would download the package again.
+    /// The packing of a package that is unpacked here. Until it has exited, the fetcher would download the package again.
     packing: Option<Shared<BoxFuture<'static, ()>>>,
     since: Instant,
     /// The key for which `nix` accepts the paths of the manifest, if there is one.
@@ -102,7 +102,7 @@ impl Exchange {
     ) -> Arc<Self> {
         let directory = dirs.fetching();
         let packages = dirs.packages();
-        // Closures that an earlier agent was fetching are fetched from the beginning.
+        // Closures that a previous agent was fetching are fetched from the beginning.
         if let Err(error) = remove_tree(&directory) {
             tracing::warn!(%error, directory = %directory.display(), "cannot delete partial closure downloads");
         }

@@ -56,7 +56,7 @@ impl PeerSecurity {
             Security::Plain(token) => Http::local(separate_connections(), token),
             Security::Tls(keyring) => keyring.http(separate_connections(), ExpectedPeer::Server),
         };
-        // Each server answers from its own disk.
+        // Each server responds from its own disk.
         let source = |url: &String| Source::new(format!("{url}/v1/packages"), http.clone()).with_query("stale=true");
         urls.iter().map(source).collect()
     }

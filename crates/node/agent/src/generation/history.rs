@@ -1,4 +1,4 @@
-//! The last generations that a node has accepted, so that users can compare them and go back to one.
+//! The last generations that a node has accepted, so that users can compare them and roll back to one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -40,7 +40,7 @@ impl GenerationHistory {
         }
     }
 
-    /// Returns the closures of all kept generations. They stay in the store, so that going back to a generation needs no download.
+    /// Returns the closures of all kept generations. They stay in the store, so that rolling back to a generation needs no download.
     pub(super) fn closures(&self) -> impl Iterator<Item = &StorePath> {
         self.closures.values().flatten()
     }

@@ -1,7 +1,7 @@
 use icefield_plan::{GenerationNumber, NODE_CONFIG_SCHEMA, ReplicaId};
 use icefield_spec::Name;
 
-/// The refusal of a generation that a server offered.
+/// The rejection of a generation that a server offered.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("generation {number} rejected: {reason}")]
 pub(crate) struct GenerationRejection {
@@ -10,7 +10,7 @@ pub(crate) struct GenerationRejection {
     pub(super) reason: RejectionReason,
 }
 
-/// The reason for which a generation must not be applied.
+/// The reason why a generation must not be applied.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum RejectionReason {
     #[error("it has schema {0}, but this agent supports {NODE_CONFIG_SCHEMA}")]

@@ -38,7 +38,7 @@ impl GenerationSelector {
         self.store.newest()
     }
 
-    /// Returns the plan of the generation to apply, if there is one.
+    /// Returns the node config of the generation to apply, if there is one.
     pub(crate) fn plan(&self) -> Option<&NodeConfig> {
         self.current().map(|generation| &generation.config)
     }
@@ -58,8 +58,8 @@ impl GenerationSelector {
         self.past.closures()
     }
 
-    /// Returns true if the generation on disk can be applied at once. If the previous agent crashed on it, servers are asked for a
-    /// newer one first. Running replicas go on meanwhile.
+    /// Returns true if the generation on disk can be applied immediately. If the previous agent crashed on it, servers are asked for a
+    /// newer one first. Running replicas keep running meanwhile.
     pub(crate) fn accept_saved(&mut self, now: Moment) -> bool {
         let Some(number) = self.crashed_on.filter(|number| *number == self.number()) else { return true };
         let problem = format!(

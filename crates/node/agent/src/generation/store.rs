@@ -19,8 +19,8 @@ pub(super) struct GenerationStore {
     quarantined: bool,
 }
 
-/// Makes the agent with this data directory accept any next generation, because the node has joined a cluster again, which may count
-/// from another number. Running replicas go on until then.
+/// Makes the agent with this data directory accept any next generation, because the node has joined a cluster again, which may count from
+/// another number. Running replicas keep running until then.
 ///
 /// # Errors
 /// The newest generation cannot be read or written.

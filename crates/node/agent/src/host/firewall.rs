@@ -1,7 +1,7 @@
 //! The firewall of a node with a public address. Only other nodes can connect to replicas, except at public ports.
 //!
-//! It drops connections to the declared ports of replicas, and responses from any other port on which a service user listens. The
-//! machine's own programs are left alone, so it cannot lock an operator out. The table stays when the agent exits.
+//! It drops connections to the declared ports of replicas, and responses from any other port on which a service user listens. Host
+//! processes are left alone, so it cannot lock an operator out. The table stays when the agent exits.
 
 use std::collections::BTreeSet;
 use std::fmt::Display;
@@ -28,7 +28,7 @@ use crate::servers::Servers;
 /// The name of the nftables table, in the family `inet`. It has the sets `private_tcp`, `private_udp`, `public_tcp` and `public_udp`.
 pub const FIREWALL_TABLE: &str = "icefield";
 
-/// The time between two requests for the addresses of the other nodes.
+/// The interval between requests for the addresses of the other nodes.
 const PEER_INTERVAL: Duration = Duration::from_secs(5);
 /// The time after which the table is written again, since a reload of the machine's own firewall deletes all tables.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
@@ -96,7 +96,7 @@ impl NodePorts {
         ports
     }
 
-    /// Removes and returns the ports that belong to the machine's own programs, such as sshd.
+    /// Removes and returns the ports that belong to host processes, such as sshd.
     ///
     /// A replica starts only once the table has its ports, so anything bound to a port outside `applied` is not a replica.
     fn remove_occupied(&mut self, applied: Option<&Self>, used: impl Iterator<Item = SocketAddr>) -> BTreeSet<u16> {
@@ -125,7 +125,7 @@ impl NodePorts {
 pub(crate) struct FirewallState {
     /// The ports that the table has; `None` until this agent has written it.
     applied: Option<NodePorts>,
-    /// The ports that were left out of the table because the machine's own programs use them.
+    /// The ports that were omitted of the table because host processes use them.
     occupied: BTreeSet<u16>,
     error: Option<String>,
 }
@@ -158,12 +158,12 @@ pub(crate) struct FirewallReconciler {
     pub(crate) drivers: Arc<Drivers>,
     /// The file with the last known addresses of the nodes, for a boot while no server responds.
     pub(crate) peers_file: PathBuf,
-    /// The ports of the present plan; `None` until there is one.
+    /// The ports of the current node config; `None` until there is one.
     pub(crate) ports: watch::Receiver<Option<NodePorts>>,
 }
 
 impl FirewallReconciler {
-    /// Runs until the agent's loop ends, and reports each change of the table's state to it.
+    /// Runs until the agent's loop exits, and reports each change of the table's state to it.
     pub(crate) async fn run(self, events: mpsc::UnboundedSender<AgentEvent>) {
         let saved = record::read(&self.peers_file).ok().flatten().unwrap_or_default();
         let (peers, known) = watch::channel(saved);
@@ -201,7 +201,7 @@ impl FirewallReconciler {
         let mut desired = self.ports.clone();
         let mut state = FirewallState::default();
         loop {
-            // Until there is a plan, the table of the previous agent protects the replicas that it has left.
+            // Until there is a node config, the table of the previous agent protects the replicas that it has left.
             let Ok(Some(mut ports)) = desired.wait_for(Option::is_some).await.map(|ports| ports.clone()) else { return };
             let survey = || (used_addresses().collect::<Vec<_>>(), sshd_ports(Path::new("/etc/ssh")));
             let Ok((used, ssh)) = spawn_blocking(survey).await else { return };

@@ -13,7 +13,7 @@ use tokio::task::spawn_blocking;
 
 use crate::agent_loop::AgentEvent;
 
-/// The time between two checks. DHCP clients rewrite the file at each renewal of their lease.
+/// The interval between checks. DHCP clients rewrite the file at each renewal of their lease.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Keeps `own` the first name server in the file at `path`, and tells the agent's loop whenever that begins or ceases to fail.

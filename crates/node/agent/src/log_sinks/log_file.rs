@@ -81,7 +81,7 @@ impl LogFile {
         length
     }
 
-    /// Returns the time of the output at `position`, in nanoseconds since 1970. Positions must rise from call to call.
+    /// Returns the time of the output at `position`, in nanoseconds since the Unix epoch. Positions must rise from call to call.
     pub(super) fn nanos(&mut self, position: u64) -> u64 {
         const MILLISECOND: u64 = 1_000_000;
         match self.times.entry_at(position) {

@@ -43,7 +43,7 @@ pub(crate) struct LogSinks {
     context: Arc<NodeContext>,
     events: mpsc::UnboundedSender<AgentEvent>,
     sinks: BTreeMap<ServiceName, RunningSink>,
-    /// False until the first plan.
+    /// False until the first node config.
     has_plan: bool,
 }
 
@@ -137,7 +137,7 @@ impl LogSinks {
     /// Handles a worker's report, and stops the worker once it has drained.
     pub(crate) fn on_report(&mut self, SinkReport { status, is_drained }: SinkReport) {
         let Some(running) = self.sinks.get_mut(&status.sink) else { return };
-        // A new plan may have changed this meanwhile.
+        // A new node config may have changed this meanwhile.
         if is_drained && running.config.borrow().is_draining {
             progress::delete(&self.dirs, &status.sink);
             self.sinks.remove(&status.sink);

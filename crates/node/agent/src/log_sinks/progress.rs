@@ -18,7 +18,7 @@ use super::log_file::LogFile;
 pub(super) struct Checkpoint {
     /// The time when this node got the log sink. Earlier output is not sent.
     since: Timestamp,
-    /// The log sink, for an agent that starts when the node's plan does not have it any more.
+    /// The log sink, for an agent that starts when the node's config does not have it any more.
     pub(super) sink: LogSink,
     pub(super) replicas: BTreeMap<ReplicaId, Position>,
 }
@@ -105,7 +105,7 @@ pub(super) fn delete(dirs: &DataDir, sink: &ServiceName) {
     }
 }
 
-/// Returns the log sinks that an earlier agent had and `plan` does not have.
+/// Returns the log sinks that a previous agent had and `plan` does not have.
 pub(super) fn others(dirs: &DataDir, plan: &NodeConfig) -> Vec<(ServiceName, LogSink)> {
     let mut others = Vec::new();
     for entry in fs::read_dir(dirs.log_sinks()).into_iter().flatten().flatten() {

@@ -64,7 +64,7 @@ impl Reader {
         std::mem::replace(&mut self.lost, 0)
     }
 
-    /// Reads the next lines of all replicas that `sink` covers. Lines of more than `max_length` bytes are divided.
+    /// Reads the next lines of all replicas that `sink` covers. Lines of more than `max_length` bytes are split.
     pub(super) fn next(&mut self, sink: &LogSink, max_length: usize) -> Batch {
         if self.progress.sink != *sink {
             self.progress.sink = sink.clone();
@@ -205,7 +205,7 @@ fn read_lines(
     read
 }
 
-/// Divides a line into parts of at most `max_length` bytes, if possible between characters.
+/// Splits a line into parts of at most `max_length` bytes, if possible between characters.
 fn parts(mut line: &[u8], max_length: usize) -> Vec<&[u8]> {
     let mut parts = Vec::new();
     while line.len() > max_length {

@@ -46,7 +46,7 @@ impl Worker {
     const INTERVAL: Duration = Duration::from_secs(1);
     /// The maximum backoff after a failure.
     const MAX_BACKOFF: Duration = Duration::from_secs(60);
-    /// The number of failures in a row after which they are reported. A single one may be a restart of the sink.
+    /// The number of consecutive failures after which they are reported. A single one may be a restart of the sink.
     const REPORT_THRESHOLD: u32 = 2;
 
     /// Sends output until the agent drops the task.
@@ -128,13 +128,13 @@ impl Worker {
                 self.reader = reader;
                 batch
             }
-            // Reading failed because of a bug, and is tried again.
+            // Reading failed because of a bug, and is retried.
             Err(_) => Batch::default(),
         }
     }
 
     fn report(&self, status: LogSinkFailure, is_drained: bool) {
-        // Sending fails only if the agent has ended.
+        // Sending fails only if the agent has exited.
         let _ = self.events.send(AgentEvent::LogSinkReported(SinkReport { status, is_drained }));
     }
 }

@@ -254,7 +254,7 @@ impl MeshProgress {
             return Self::default();
         };
         let issued = mesh.local.into_iter().filter(|(_, local)| !local.credential.is_empty());
-        // The CA may have changed meanwhile, so with one they are renewed as soon as a server answers.
+        // The CA may have changed meanwhile, so with one they are renewed as soon as a server responds.
         let unknown = trust.map(|_| Revision::of(&()));
         let credentials = issued.map(|(service, local)| (service, (local.credential, unknown))).collect();
         Self { credentials, authorities: mesh.authorities, ..Self::default() }

@@ -17,7 +17,7 @@ use crate::volumes::VolumeDirectories;
 /// In-memory metrics of the desired replicas and of the node.
 #[derive(Debug, Default)]
 pub(crate) struct MetricsState {
-    /// The cluster's name; `None` before the first plan.
+    /// The cluster's name; `None` before the first node config.
     pub(super) cluster: Option<Name>,
     pub(super) replicas: BTreeMap<ReplicaId, ReplicaInfo>,
     /// The closures and packages that were fetched, and the attempts that failed.
@@ -74,7 +74,7 @@ impl MetricsState {
         self.starts.retain(|id, _| plan.replicas.contains_key(id));
     }
 
-    /// Notes the replicas that have become healthy.
+    /// Records the replicas that have become healthy.
     pub(crate) fn record_starts(&mut self, state: &NodeState) {
         let started = self
             .starting
@@ -105,7 +105,7 @@ impl MetricsState {
         }
     }
 
-    /// Notes the end of an attempt to fetch a closure or a package.
+    /// Records the end of an attempt to fetch a closure or a package.
     pub(crate) fn record_fetch(&mut self, has_failed: bool) {
         self.fetches[usize::from(has_failed)] += 1;
     }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use icefield_api::RoundTrips;
 
-/// The number of round trips, and the pause between them.
+/// The number of round trips, and the delay between them.
 const PROBE_COUNT: usize = 5;
 const PROBE_INTERVAL: Duration = Duration::from_millis(10);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);

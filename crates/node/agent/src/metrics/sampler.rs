@@ -34,11 +34,11 @@ struct Baseline {
     run: u64,
     /// The CPU time in microseconds, and the moment when it was read.
     cpu_time: Option<(u64, Instant)>,
-    /// The state of its scrapes; `None` while one is under way.
+    /// The state of its scrapes; `None` while one is in progress.
     scraper: Option<Scraper>,
     /// The reason why the last one has failed.
     problem: Option<String>,
-    /// The last report of a gateway; `None` until one is read, if an earlier agent may have sent its numbers.
+    /// The last report of a gateway; `None` until one is read, if a previous agent may have sent its numbers.
     routed: Option<GatewayReport>,
 }
 
@@ -122,7 +122,7 @@ pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
     }
 }
 
-/// Returns the flows that the proxy of the mesh lists; `None` if its file is old, because then the traffic has ended.
+/// Returns the flows that the mesh proxy lists; `None` if its file is old, because then the traffic has ended.
 fn read_traffic(meter: &Meter, proxy: &ReplicaId) -> Option<Vec<Flow>> {
     let path = meter.dirs.replica(proxy).work().join(Flow::FILE);
     let age = path.symlink_metadata().ok()?.modified().ok()?.elapsed().unwrap_or_default();
@@ -177,7 +177,7 @@ fn sync_baselines(baselines: &mut BTreeMap<ReplicaId, Baseline>, running: &BTree
     baselines.retain(|id, baseline| running.get(id).is_some_and(|now| now.spec.run == baseline.run));
     for (id, now) in running {
         baselines.entry(id.clone()).or_insert_with(|| {
-            // A run is numbered by the time of its start. An earlier agent has reported the requests of one that it started.
+            // A run is numbered by the time of its start. A previous agent has reported the requests of one that it started.
             let age = Duration::from_millis(unix_time().millis().saturating_sub(now.spec.run));
             let start = if now.spec.run >= began && age < SCRAPE_BACKOFF { Instant::now().checked_sub(age) } else { None };
             let cpu_time = start.map(|start| (0, start));

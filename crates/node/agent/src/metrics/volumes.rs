@@ -1,4 +1,4 @@
-//! Measures volumes on a thread of its own, because a volume may have millions of files, or be on a server that does not answer.
+//! Measures volumes on a thread of its own, because a volume may have millions of files, or be on a server that does not respond.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

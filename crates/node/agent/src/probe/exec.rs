@@ -11,7 +11,7 @@ use tokio::process::Command;
 
 use super::CheckFailure;
 
-/// The number of bytes of the command's standard error that are kept for the message.
+/// The number of bytes of the command's stderr that are kept for the message.
 const MAX_STDERR: usize = 512;
 
 /// The time that the shim gets to kill the processes of a command that timed out.
@@ -41,7 +41,7 @@ pub(super) async fn run(
     let variables = variables.map(|(name, value)| (format!("{DEFERRED_ENV_PREFIX}{name}"), value));
     let not_run = |source| CheckFailure::Spawn { program: name.clone(), source };
     let begun = Instant::now();
-    // It is not killed with this task: if the agent ends, the shim still has to kill what the command has started.
+    // It is not killed with this task: if the agent exits, the shim still has to kill what the command has started.
     let mut child = Command::new(&words[0])
         .args(&words[1..])
         .env_clear()
@@ -69,7 +69,7 @@ pub(super) async fn run(
     if status.is_err()
         && let Some(group) = group
     {
-        // The child was not waited for, so its process id cannot have been reused.
+        // The child was not waited for, so its PID cannot have been reused.
         let _ = kill_process_group(group, Signal::KILL);
     }
     match status {
@@ -84,7 +84,7 @@ pub(super) async fn run(
     }
 }
 
-/// Reads a piece of the command's standard error into `output`, which keeps only the newest bytes.
+/// Reads a chunk of the command's stderr into `output`, which keeps only the newest bytes.
 async fn read(errors: Option<&mut tokio::process::ChildStderr>, output: &mut Vec<u8>) -> usize {
     let mut buffer = [0; MAX_STDERR];
     let length = match errors {

@@ -7,7 +7,7 @@ use icefield_spec::{HttpCheck, InvalidReference, Millis, Name};
 
 use super::target::Target;
 
-/// The reason for which a health check failed.
+/// The reason why a health check failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CheckFailure {
     #[error("timed out after {0}")]

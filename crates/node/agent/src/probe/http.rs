@@ -145,7 +145,7 @@ impl HttpRequest<'_> {
             return Some(location.to_owned());
         }
         if !location.contains(':') && !location.starts_with("//") {
-            // Relative to the directory of the present path.
+            // Relative to the directory of the current path.
             let path = self.path.split('?').next().unwrap_or_default();
             return Some(format!("{}/{location}", path.rsplit_once('/').map_or("", |(directory, _)| directory)));
         }

@@ -32,7 +32,7 @@ pub(crate) struct CheckedReplica {
     pub(crate) shim: Vec<OsString>,
     /// The command that runs a program in the replica's sandbox, if it has one.
     pub(crate) enter: Option<Vec<OsString>>,
-    /// A PEM file with the CAs that this node trusts.
+    /// The node's CA bundle, in PEM format.
     pub(crate) authorities: Arc<Path>,
 }
 

@@ -18,7 +18,7 @@ pub(crate) struct Target {
 impl Target {
     /// Looks up a port of a replica: at its node's address, or on this machine if that is an unknown host name.
     ///
-    /// The agent's connections pass the firewall of the mesh, so this accepts only the replica's own TCP ports.
+    /// The agent's connections pass the mesh firewall, so this accepts only the replica's own TCP ports.
     pub(crate) async fn new(replica: &LaunchSpec, port: &Name) -> Result<Self, CheckFailure> {
         let found = replica.tcp_ports().find(|(name, _)| *name == port);
         let (_, number) = found.ok_or_else(|| CheckFailure::NoPort(port.clone()))?;

@@ -76,7 +76,7 @@ fn without_port(host: &str) -> &str {
     }
 }
 
-/// Accepts every certificate. The check only finds out whether the replica answers, and sends it no secrets.
+/// Accepts every certificate. The check only finds out whether the replica responds, and sends it no secrets.
 #[derive(Debug)]
 struct NoVerification;
 

@@ -16,7 +16,7 @@ use super::watch::RunWatch;
 use crate::core::InitialState;
 use crate::systemd;
 
-/// The state in which an earlier agent left a replica.
+/// The state in which a previous agent left a replica.
 pub(crate) struct Adopted {
     pub(crate) found: InitialState,
     /// Its last run, if there is a usable record.

@@ -1,7 +1,7 @@
 //! The output of replicas that no longer run on this node.
 //!
-//! The log of a removed replica moves to `ended-logs/web-3@1798113600123`. The number is the time of the removal, in milliseconds
-//! since 1970. The log stays there for a limited time, and while there is space for it.
+//! The log of a removed replica moves to `ended-logs/web-3@1798113600123`. The number is the time of the removal, in milliseconds since the
+//! Unix epoch. The log stays there for a limited time, and while there is space for it.
 
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
@@ -53,10 +53,10 @@ struct ArchivedLog {
 impl ArchivedLogs {
     /// The interval at which old logs are deleted.
     const CLEANUP_INTERVAL: Duration = Duration::from_secs(600);
-    /// The most logs that are kept, whatever their size.
+    /// The maximum number of logs that are kept, whatever their size.
     const MAX_LOGS: usize = 1000;
 
-    /// Finds the logs that an earlier agent has kept.
+    /// Finds the logs that a previous agent has kept.
     pub(crate) fn open(dirs: &DataDir, limits: LogRetention) -> Self {
         Self { directory: dirs.archived_logs(), limits, replicas: Vec::new(), next: Some(Duration::ZERO) }
     }

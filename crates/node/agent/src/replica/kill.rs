@@ -16,12 +16,12 @@ use crate::AgentError;
 /// The time to wait for killed processes to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Kills every replica of the agent whose directory is `data`, at once and without SIGTERM. Returns their number when they are gone.
+/// Kills every replica of the agent whose directory is `data`, immediately and without SIGTERM. Returns their number when they are gone.
 ///
 /// The agent itself must have ended before, or it would restart them. Logs and the replicas' own directories stay.
 ///
 /// # Errors
-/// The directory cannot be read, or killed processes do not end.
+/// The directory cannot be read, or killed processes do not exit.
 pub fn kill_all(data: &Path) -> Result<usize, AgentError> {
     let directory = |source| AgentError::Directory { directory: data.into(), source };
     let mut left = Vec::new();
@@ -79,7 +79,7 @@ impl KilledReplica {
         Some(record.process)
     }
 
-    /// Returns the process id of its supervisor, if it has one and that runs.
+    /// Returns the PID of its supervisor, if it has one and that runs.
     pub(super) fn supervisor(&self) -> Option<u32> {
         lock_holder(&self.dirs.lock()).ok().flatten()
     }

@@ -41,7 +41,7 @@ pub(crate) struct RunParameters {
     pub(crate) run: u64,
     /// The number of restarts before this run.
     pub(crate) restarts: u32,
-    /// The number of failures in a row before this run.
+    /// The number of consecutive failures before this run.
     pub(crate) failures: u32,
     /// The fencing deadline, if the replica is a singleton.
     pub(crate) deadline: Uptime,
@@ -56,9 +56,9 @@ pub(crate) struct Launcher {
     pub(crate) groups: Cgroups,
     pub(crate) accounts: Accounts,
     pub(crate) log: LogLimits,
-    /// True if secrets may be kept on disk when there is no file system in memory.
+    /// True if secrets may be kept on disk when there is no tmpfs.
     pub(crate) secrets_on_disk: bool,
-    /// Runs replicas as units of systemd, if the agent is configured to. An error says why that systemd cannot be used.
+    /// Runs replicas as systemd units, if the agent is configured to. An error says why that systemd cannot be used.
     pub(crate) systemd: Result<Option<Systemd>, SystemdError>,
 }
 

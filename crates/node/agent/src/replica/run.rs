@@ -62,7 +62,7 @@ impl Run {
         Self { spec, dirs, process: None, marked: false, rendered_from: None, kills: 0, oom_kills }
     }
 
-    /// Records that an earlier agent has started the process. `healthy` is true if that agent has marked the replica as healthy.
+    /// Records that a previous agent has started the process. `healthy` is true if that agent has marked the replica as healthy.
     pub(crate) fn adopt(&mut self, process: Process, healthy: bool) {
         self.process = Some(process);
         self.marked = healthy;
@@ -98,7 +98,7 @@ impl Run {
     pub(crate) fn kill(&mut self) {
         if let Some(units) = &self.spec.units {
             units.manager.kill(&units.all());
-            // The first request may have been lost, and SIGKILL does not end a unit without processes.
+            // The first request may have been lost, and SIGKILL does not exit a unit without processes.
             units.manager.request_stop(&units.all());
             return;
         }

@@ -103,7 +103,7 @@ async fn first_line(output: impl tokio::io::AsyncRead + Unpin) -> String {
     line.trim_end().to_owned()
 }
 
-/// Waits until a run has ended and all of its processes are gone.
+/// Waits until a run has exited and all of its processes are gone.
 pub(crate) async fn wait_for_exit(
     dirs: &ReplicaDir,
     spec: &LaunchSpec,

@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 
 /// The teams of namespaces, for a node's per-team limits. Clones share the table.
 ///
-/// It remembers earlier plans, because terminating replicas and draining log sinks are no longer planned.
+/// It remembers earlier node configs, because terminating replicas and draining log sinks are no longer planned.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Teams(Arc<Mutex<BTreeMap<Name, Name>>>);
 
@@ -14,7 +14,7 @@ impl Teams {
     /// Each branch of a repository has a namespace, so they come and go.
     const MAX_REMEMBERED: usize = 10_000;
 
-    /// Adds the [`teams`](icefield_plan::NodeConfig::teams) of a plan.
+    /// Adds the [`teams`](icefield_plan::NodeConfig::teams) of a node config.
     pub(crate) fn extend(&self, planned: &BTreeMap<Name, Name>) {
         let mut known = self.0.lock();
         if known.len() > Self::MAX_REMEMBERED {

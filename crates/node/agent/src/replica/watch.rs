@@ -10,19 +10,19 @@ use crate::systemd::UnitWatch;
 pub(crate) enum RunWatch {
     /// A supervisor that this agent started, and so must reap.
     Own(Child),
-    /// A supervisor that an earlier agent started.
+    /// A supervisor that a previous agent started.
     Adopted(AsyncFd<std::os::fd::OwnedFd>),
-    /// Units of systemd, which have no supervisor.
+    /// systemd units, which have no supervisor.
     Units(UnitWatch),
 }
 
 impl RunWatch {
-    /// Watches the supervisor with the process id `pid`; `None` if it has just ended.
+    /// Watches the supervisor with the PID `pid`; `None` if it has just exited.
     pub(crate) fn adopt(pid: u32) -> io::Result<Option<Self>> {
         Ok(pidfd(pid)?.map(Self::Adopted))
     }
 
-    /// Returns when the run has ended.
+    /// Waits until the run has exited.
     pub(crate) async fn ended(&mut self) -> io::Result<()> {
         match self {
             Self::Own(child) => child.wait().await.map(drop),

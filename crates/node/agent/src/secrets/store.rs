@@ -4,7 +4,7 @@ use icefield_api::{NodeSecrets, SecretValue};
 use icefield_plan::{NodeConfig, PlannedGateway};
 use icefield_spec::{LogSink, Name, SecretVersion, Unit};
 
-/// The secrets that this node's plan names. They are in memory only: the next agent requests them again.
+/// The secrets that this node's config names. They are in memory only: the next agent requests them again.
 #[derive(Debug, Default)]
 pub(crate) struct SecretStore {
     values: BTreeMap<SecretVersion, SecretValue>,

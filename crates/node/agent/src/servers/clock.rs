@@ -27,7 +27,7 @@ impl ClockReporter {
         Self { measured, rate: RateMonitor::default(), beginning: now, reported: (None, None), reported_at: now }
     }
 
-    /// Notes the time in the response to a heartbeat that was `sent` then.
+    /// Records the time in the response to a heartbeat that was `sent` then.
     pub(super) fn record_response(&mut self, sent: Instant, time: ServerTime) {
         self.rate.note(sent - self.beginning, self.beginning.elapsed(), time);
     }

@@ -108,7 +108,7 @@ impl Servers {
         });
     }
 
-    /// Notes the leader that the last response to a heartbeat names.
+    /// Records the leader that the last response to a heartbeat names.
     pub(super) fn set_leader(&self, url: Option<&String>) {
         if self.leader.borrow().as_ref() != url {
             self.leader.send_replace(url.cloned());

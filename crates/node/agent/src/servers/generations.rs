@@ -69,7 +69,8 @@ impl GenerationWatcher {
                 }
                 Ok(_) => {
                     failures = 0;
-                    // There is no plan yet, or no newer one. A server that answers at once instead of waiting must not be flooded.
+                    // There is no node config yet, or no newer one. A server that responds immediately instead of waiting must not be
+                    // flooded.
                     if sent.elapsed() < self.timings.retry {
                         self.pause(own, self.timings.retry).await;
                     }
@@ -102,7 +103,7 @@ async fn has_newer(newest: &mut watch::Receiver<GenerationNumber>, own: Generati
     newest.wait_for(|newest| *newest > own).await.is_ok()
 }
 
-/// Returns when a generation newer than `own` has been known for `time`.
+/// Waits until a generation newer than `own` has been known for `time`.
 async fn overdue(newest: &mut watch::Receiver<GenerationNumber>, own: GenerationNumber, time: Duration) {
     if !has_newer(newest, own).await {
         std::future::pending::<()>().await;

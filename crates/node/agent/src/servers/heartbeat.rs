@@ -62,7 +62,7 @@ pub(crate) struct Heartbeats {
     pub(crate) beginning: Instant,
     /// The time of the agent's start.
     pub(crate) started: Timestamp,
-    /// The boot id of this machine.
+    /// The boot ID of this machine.
     pub(crate) boot: Option<Line>,
     /// The device and the inode of `data`.
     pub(crate) directory: Option<[u64; 2]>,
@@ -152,7 +152,7 @@ impl Heartbeats {
                 }
             };
             tokio::select! {
-                // While no server answers, changes do not cause extra heartbeats.
+                // While no server is reachable, changes do not cause extra heartbeats.
                 changed = report.changed(), if answered => {
                     if changed.is_err() {
                         return;
@@ -185,7 +185,7 @@ impl Heartbeats {
         self.servers.set_leader(reply.leader.as_ref());
         let content = (reply.generation, reply.trust, reply.servers);
         if announced.replace(content) != Some(content) || reply.fence.is_some() || !reply.endpoints.is_empty() {
-            // A loop that has ended also closes the report, which ends this task.
+            // A loop that has exited also closes the report, which ends this task.
             let _ = events.send(AgentEvent::HeartbeatAcked(heartbeat));
         }
     }
@@ -199,7 +199,7 @@ impl Heartbeats {
             None if is_first => tracing::warn!("heartbeat timed out; replicas keep running"),
             _ => {}
         }
-        // A server that refuses the heartbeat for good may still have a plan for the node.
+        // A server that refuses the heartbeat for good may still have a node config for the node.
         self.servers.set_interval(error.as_ref().filter(|error| !error.is_transient()).map(|_| self.timings.heartbeat));
         error.is_none_or(|error| error.is_busy())
     }

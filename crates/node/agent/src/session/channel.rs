@@ -6,7 +6,7 @@ use rustix::io::{Errno, ioctl_fionbio};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// The most bytes that are read at once.
+/// The maximum number of bytes that are read at once.
 const CHUNK_SIZE: usize = 32 << 10;
 
 /// The agent's end of a pipe or of a terminal.

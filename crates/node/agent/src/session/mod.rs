@@ -48,7 +48,7 @@ use crate::api::error_response;
 use crate::replica::Teams;
 use crate::volumes::VolumeHolds;
 
-/// The largest number of sessions on a node.
+/// The maximum number of sessions on a node.
 const MAX_SESSIONS: usize = 64;
 
 /// The time in which the first line of a session must arrive.
@@ -63,7 +63,7 @@ const STREAM_WINDOW: u32 = 256 << 10;
 /// The size of the output buffer, in bytes.
 const BUFFER_SIZE: usize = 64 << 10;
 
-/// The time that a client has to fetch the rest of the output after the command has ended.
+/// The time that a client has to fetch the rest of the output after the command has exited.
 const OUTPUT_DRAIN_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The data that all sessions of a node share.

@@ -20,10 +20,10 @@ use super::channel::Channel;
 /// The stdio streams and the exit status of a session's command.
 #[derive(Debug)]
 pub(super) struct Streams {
-    /// Its standard input, until that is closed.
+    /// Its stdin, until that is closed.
     pub(super) input: Mutex<Option<Arc<Channel>>>,
     pub(super) output: Arc<Channel>,
-    /// Its standard error; `None` if it has a terminal, which mixes both.
+    /// Its stderr; `None` if it has a terminal, which mixes both.
     pub(super) errors: Option<Channel>,
     pub(super) has_terminal: bool,
     pub(super) end: watch::Sender<Option<SessionEnd>>,

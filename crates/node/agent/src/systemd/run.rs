@@ -29,7 +29,7 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_secs(10);
 /// Detects when a systemd service exits.
 pub(crate) struct UnitWatch {
     units: SystemdUnits,
-    /// The invocation id of the main unit, once it is known.
+    /// The invocation ID of the main unit, once it is known.
     invocation: Option<String>,
 }
 
@@ -77,7 +77,7 @@ pub(crate) async fn await_start(
     }
 }
 
-/// Waits until the service is active or has failed; systemd limits the time. Returns its main process and its invocation id.
+/// Waits until the service is active or has failed; systemd limits the time. Returns its main process and its invocation ID.
 async fn first_process(spec: &LaunchSpec, units: &SystemdUnits) -> Result<(Process, Option<String>), StartError> {
     let begun = Instant::now();
     loop {
@@ -103,7 +103,7 @@ fn up(state: &UnitState) -> Option<Process> {
     if state.is_up() { Process::of(state.main_pid).ok() } else { None }
 }
 
-/// Returns the invocation id of an active service.
+/// Returns the invocation ID of an active service.
 fn invocation(state: &UnitState) -> Option<String> {
     state.is_up().then(|| state.invocation.clone())
 }
@@ -126,7 +126,7 @@ impl UnitWatch {
         Self { units: units.clone(), invocation }
     }
 
-    /// Returns when the service has ended, or when somebody else has restarted it.
+    /// Waits until the service has exited, or when somebody else has restarted it.
     pub(crate) async fn ended(&mut self) {
         let mut pause = POLL_BACKOFF.0;
         loop {
@@ -150,7 +150,7 @@ impl UnitWatch {
     }
 }
 
-/// Waits until a run has ended and all of its units have stopped.
+/// Waits until a run has exited and all of its units have stopped.
 pub(crate) async fn wait_for_exit(
     dirs: &ReplicaDir,
     spec: &LaunchSpec,
@@ -168,7 +168,7 @@ pub(crate) async fn wait_for_exit(
     (outcome, exit)
 }
 
-/// Returns how the run ended.
+/// Returns how the run exited.
 fn outcome(spec: &LaunchSpec, state: &UnitState) -> Outcome {
     if !state.has_ended() {
         Outcome::Unknown { message: "restarted outside of Icefield".into() }
@@ -211,7 +211,7 @@ pub(crate) async fn adopt(dirs: &ReplicaDir, spec: &LaunchSpec, units: &SystemdU
     }
     let process = match (&state, &record) {
         (Some(state), Some(_)) => up(state),
-        // It is assumed to run. If that is wrong, its watch notices as soon as systemd answers.
+        // It is assumed to run. If that is wrong, its watch notices as soon as systemd responds.
         (None, Some(record)) => {
             tracing::warn!(replica = %spec.replica, "assuming that the replica is running until systemd responds");
             Some(record.process.clone()).filter(Process::is_alive).or_else(|| Some(Process::none()))
@@ -245,7 +245,7 @@ pub(crate) async fn adopt(dirs: &ReplicaDir, spec: &LaunchSpec, units: &SystemdU
     Adopted { found, spec: Some(spec.clone()), running: Some((process, watch)) }
 }
 
-/// Adopts a replica whose units have ended.
+/// Adopts a replica whose units have exited.
 async fn ended(spec: &LaunchSpec, units: &SystemdUnits, record: Option<ProcessRecord>, state: &UnitState) -> Adopted {
     let how = match &record {
         Some(record) if !record.process.is_from_current_boot() => "the machine rebooted".to_owned(),

@@ -42,7 +42,7 @@ pub(super) fn below(root: u32, table: &mut Option<ProcessTree>) -> Cow<'_, Proce
     Cow::Owned(tree)
 }
 
-/// Reads all processes. Those that end meanwhile are left out.
+/// Reads all processes. Those that exit meanwhile are omitted.
 fn all() -> ProcessTree {
     let mut tree = ProcessTree::new();
     for process in all_processes().into_iter().flatten().flatten() {

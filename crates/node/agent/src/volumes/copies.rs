@@ -30,7 +30,7 @@ struct Copy {
 }
 
 impl Copies {
-    /// Creates an empty set, and deletes what an earlier agent did not complete.
+    /// Creates an empty set, and deletes what a previous agent did not complete.
     pub(crate) fn new(store: VolumeStore, security: Security, events: mpsc::UnboundedSender<AgentEvent>) -> Self {
         let copies = Self { store, security, events, copies: BTreeMap::new() };
         if let Ok(left) = std::fs::read_dir(copies.store.dirs().incomplete_volumes()) {
@@ -59,7 +59,7 @@ impl Copies {
         let copy = async move {
             let epoch = desired.epoch;
             let publish = |state| {
-                // Sending fails only if the agent has ended.
+                // Sending fails only if the agent has exited.
                 let _ = events.send(AgentEvent::VolumeCopied(VolumeCopy { id, epoch, state }));
             };
             let last = fetch(id, desired, store, security, |progress| publish(CopyState::Copying(progress))).await;

@@ -22,7 +22,7 @@ pub(crate) struct VolumeDirectories {
 }
 
 impl VolumeDirectories {
-    /// Returns the directories of the volumes of `unit`. Those on the node's disk are left out unless `ids` has them.
+    /// Returns the directories of the volumes of `unit`. Those on the node's disk are omitted unless `ids` has them.
     pub(crate) fn of(dirs: &DataDir, replica: &ReplicaId, unit: &Unit, ids: &BTreeMap<Name, VolumeId>) -> Self {
         let mut all = Self::default();
         for (key, volume) in &unit.volumes {

@@ -31,11 +31,11 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time to wait for the replica to stop on the source node.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3600);
-/// The pause between two attempts.
+/// The delay between two attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The maximum number of interrupted transfers.
 const MAX_INTERRUPTIONS: u32 = 5;
-/// The time between two reports of the progress.
+/// The interval between reports of the progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
 /// The size of the write buffer, in bytes.
 const BUFFER_SIZE: usize = 256 << 10;
@@ -123,7 +123,7 @@ async fn attempt(
     match answer.status().as_u16() {
         200 => {}
         503 => return Err(FailedAttempt::NotReady),
-        // The other agent may not have the plan yet that lets this node copy.
+        // The other agent may not have the node config yet that lets this node copy.
         status => return Err(FailedAttempt::Unreachable(format!("the source node returned status {status}"))),
     }
     let size = answer.headers().get(&SIZE_HEADER).and_then(|size| size.to_str().ok()?.parse().ok());

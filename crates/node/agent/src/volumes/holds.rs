@@ -29,7 +29,7 @@ pub(crate) struct NodeVolumes {
 pub(crate) struct ReplicaVolumes {
     /// Those on the node's disk, by key.
     pub(crate) ids: BTreeMap<Name, VolumeId>,
-    /// True if the replica is held, and its process has ended.
+    /// True if the replica is held, and its process has exited.
     pub(crate) is_quiesced: bool,
 }
 
@@ -93,10 +93,10 @@ impl VolumeHolds {
         self.lock().iter().map(|(replica, reason)| (replica.clone(), (*reason).to_owned())).collect()
     }
 
-    /// Stops a replica, and returns when it has ended. It starts again when the returned hold is dropped.
+    /// Stops a replica, and returns when it has exited. It starts again when the returned hold is dropped.
     ///
     /// # Errors
-    /// The replica has no volumes here, is held already, or does not end.
+    /// The replica has no volumes here, is held already, or does not exit.
     pub(crate) async fn hold(&self, replica: &ReplicaId, reason: &'static str) -> Result<Hold, HoldError> {
         let is_moving = |volumes: &NodeVolumes| volumes.sends.values().any(|sent| sent.send.replica == *replica);
         let mut volumes = self.volumes.subscribe();
@@ -124,7 +124,7 @@ impl VolumeHolds {
 
     /// Wakes the main loop to recheck the holds and rescan the disk.
     pub(super) fn notify(&self) {
-        // Sending fails only if the agent has ended.
+        // Sending fails only if the agent has exited.
         let _ = self.events.send(AgentEvent::VolumesChanged);
     }
 

@@ -17,9 +17,9 @@ use tokio::task::spawn_blocking;
 use super::MEASURE_TIMEOUT;
 use crate::agent_loop::AgentEvent;
 
-/// The time between two checks of the free space.
+/// The interval between checks of the free space.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The least time between two measurements while the disk has room.
+/// The minimum time between two measurements while the disk has room.
 const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A volume with a declared size.
@@ -41,7 +41,7 @@ pub(crate) struct Oversized {
 }
 
 impl VolumeLimit {
-    /// Returns the limits of a plan. The volume of a virtual machine is a disk image, which cannot outgrow its size.
+    /// Returns the limits of a node config. The volume of a virtual machine is a disk image, which cannot outgrow its size.
     pub(crate) fn all(dirs: &DataDir, plan: &NodeConfig) -> Vec<Self> {
         let mut limits = Vec::new();
         for (id, replica) in &plan.replicas {

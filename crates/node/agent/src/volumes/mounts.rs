@@ -26,7 +26,7 @@ pub(crate) struct Mounter {
     mapped_images: PathBuf,
 }
 
-/// An error of mounting or unmounting a volume.
+/// An error while mounting or unmounting a volume.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum MountError {
     #[error("cannot mount the volume at {}: {source}", target.display())]
@@ -92,7 +92,7 @@ impl Mounter {
             };
             unmounted.map_err(|source| MountError::Unmount { target: mount.target.clone(), source })?;
         }
-        // An agent may have ended between the two steps, or the second one may have failed.
+        // An agent may have exited between the two steps, or the second one may have failed.
         if was_mounted || self.is_mapped(&mount.source) {
             let unmapped = self.unmap(mount).await;
             unmapped.map_err(|source| MountError::Unmap { device: mount.source.device(), source })?;
@@ -240,7 +240,7 @@ mod tests {
         let mapped = rbd(&directory.path().join("a"));
         let mut other = rbd(&directory.path().join("b"));
         other.source = VolumeSource::Rbd { pool: "data".into(), image: "other".into(), filesystem: "xfs".into() };
-        // The agent ends before it can mount the image.
+        // The agent exits before it can mount the image.
         let (program, arguments) = mounter.commands(&mapped).unwrap().remove(0);
         run(&program, &arguments).await.unwrap();
         let mounts = [mapped, other];

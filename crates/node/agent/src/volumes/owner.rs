@@ -68,8 +68,8 @@ fn return_to_root(directory: &Path) -> Result<(), OwnerError> {
 /// Recursively chowns a directory to the account's user, unless that user already owns it. The directory itself comes last, so its owner
 /// marks completion, and an interrupted chown is repeated.
 ///
-/// Nothing outside of the directory changes owner. Symbolic links change owner but are not followed. Mounted file systems and devices
-/// are skipped. So is a file with several hard links that did not belong to the directory's owner: it may be somebody else's.
+/// Nothing outside of the directory changes owner. Symlinks change owner but are not followed. Mounted file systems and devices are
+/// skipped. So is a file with several hard links that did not belong to the directory's owner: it may be somebody else's.
 ///
 /// # Errors
 /// The owner of a path cannot be changed.
@@ -138,7 +138,7 @@ pub(super) fn unify_owners(directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// An error of changing the owner of a directory.
+/// An error while changing the owner of a directory.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum OwnerError {
     #[error("cannot chown {} to the service's user: {source}", path.display())]

@@ -11,8 +11,7 @@ use icefield_runtime::process::RunLock;
 
 use super::mounts::has_mounts;
 
-/// Removes a volume, which disappears at once. Its files are deleted in the background,
-/// which may take a while.
+/// Removes a volume, which disappears immediately. Its files are deleted in the background, which may take a while.
 ///
 /// # Errors
 /// A process still uses it, or something is mounted there: those files may be on another machine, and in use by others.
@@ -55,7 +54,7 @@ pub(crate) enum RemovalError {
     Mounted { directory: PathBuf },
 }
 
-/// Deletes the files of removed volumes in a separate thread, including those that an earlier agent did not finish.
+/// Deletes the files of removed volumes in a separate thread, including those that a previous agent did not finish.
 pub(crate) fn delete_removed(dirs: &DataDir) {
     let Ok(removed) = fs::read_dir(dirs.removed_volumes()) else { return };
     trash::delete_in_background(removed.flatten().map(|entry| entry.path()).collect());

@@ -25,7 +25,7 @@ pub(crate) struct VolumeStore {
     changes: Arc<Mutex<()>>,
 }
 
-/// A volume of the node's plan.
+/// A volume of the node's config.
 #[derive(Debug, Clone)]
 pub(crate) struct DesiredVolume {
     pub(crate) planned: PlannedVolume,
@@ -38,7 +38,7 @@ pub(crate) struct DesiredVolume {
 pub(crate) struct Scan {
     /// The volumes on the disk.
     pub(crate) volumes: BTreeMap<VolumeId, StoredVolume>,
-    /// The wanted volumes that could not be prepared.
+    /// The desired volumes that could not be prepared.
     pub(crate) errors: BTreeMap<VolumeId, io::Error>,
 }
 
@@ -51,7 +51,7 @@ impl VolumeStore {
         &self.dirs
     }
 
-    /// Prepares the `desired` volumes as their plan says, and returns all volumes.
+    /// Prepares the `desired` volumes as their node config says, and returns all volumes.
     ///
     /// # Errors
     /// The volumes cannot be listed, or an import cannot be finished.

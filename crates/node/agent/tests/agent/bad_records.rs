@@ -21,7 +21,7 @@ async fn a_reused_pid_is_not_adopted() {
     let mut innocent = std::process::Command::new("sleep").arg("1000").spawn().unwrap();
     let record = fixture.replica_path("web/0", "process.json");
     let text = std::fs::read_to_string(&record).unwrap();
-    // This looks as if the replica had ended and another process had got its process id.
+    // This looks as if the replica had exited and another process had got its PID.
     crate::fixture::signal(pid, "KILL");
     until("it ended", || fixture.replica_path("web/0", "exit.json").exists()).await;
     std::fs::remove_file(fixture.replica_path("web/0", "exit.json")).unwrap();

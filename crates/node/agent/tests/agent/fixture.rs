@@ -163,12 +163,12 @@ impl Fixture {
         report_of(&beat, replica).unwrap().clone()
     }
 
-    /// Returns the process id of `replica` once it is healthy.
+    /// Returns the PID of `replica` once it is healthy.
     pub(crate) async fn healthy(&self, replica: &str) -> u32 {
         self.report(replica, |report| report.state == ReplicaState::Healthy).await.pid.unwrap()
     }
 
-    /// Returns when `replica` is no longer reported.
+    /// Waits until `replica` is no longer reported.
     pub(crate) async fn gone(&self, replica: &str) {
         self.cluster.heartbeat(|beat| report_of(beat, replica).is_none()).await;
     }
@@ -260,7 +260,7 @@ fn config(data: &Path, server: &str, log: LogLimits) -> AgentConfig {
     }
 }
 
-/// Runs an agent until its standard input is closed or it is killed.
+/// Runs an agent until its stdin is closed or it is killed.
 pub(crate) fn agent_process(args: &[String]) -> ExitCode {
     let [data, server] = args else { return ExitCode::FAILURE };
     let config = config(Path::new(data), server, LogLimits::default());

@@ -98,7 +98,7 @@ async fn a_slow_check_is_killed_with_all_that_it_started() {
     let fixture = Fixture::running().await;
     let pid = fixture.path("pid");
     let mut unit = exec(&["sleep", "1000"]);
-    // The child has a session of its own, and its parent ends before the check does.
+    // The child has a session of its own, and its parent exits before the check does.
     let script = format!("(setsid sh -c 'echo $$$$ > {}; exec sleep 1000' &); sleep 1000", pid.display());
     unit.health = Some(Health { timeout: Millis::new(1_000), ..check(&script) });
     fixture.want(1, &[("web/0", &unit)]);

@@ -1,4 +1,4 @@
-//! Tests that templates are rendered outside of the agent, which goes on whatever they do.
+//! Tests that templates are rendered outside of the agent, which keeps running whatever they do.
 
 use icefield_api::ReplicaState;
 use icefield_spec::{ConfigFile, FileContent, FileMode, Unit};

@@ -8,8 +8,8 @@ use super::uids::{SERVICE_UIDS};
 use super::passwd::{Passwd};
 use crate::{Account, StartError};
 
-/// Gives `account` the groups that its service declares. `allowed` is what services may have on this node; `None` stands for
-/// everything. Root may have all groups and capabilities anyway.
+/// Gives `account` the groups that its service declares. `allowed` is what services may have on this node; `None` stands foreverything.
+/// Root may have all groups and capabilities anyway.
 ///
 /// # Errors
 /// A group or a capability is not allowed, or the machine has no such group.

@@ -83,7 +83,7 @@ fn open(directory: &Path, mode: u32) -> io::Result<()> {
     fs::set_permissions(directory, Permissions::from_mode(mode))
 }
 
-/// Lets the users of services pass through a directory of the agent, if the agent can run services as other users.
+/// Lets the service users traverse a directory of the agent, if the agent can run services as other users.
 pub fn open_to_services(directory: &Path) -> io::Result<()> {
     access_of_services().ensure_traversable(directory)
 }
@@ -125,7 +125,7 @@ pub fn path_for_services(path: &str) -> String {
     open.collect::<Vec<_>>().join(":")
 }
 
-/// Returns the outermost directory on the path to `directory`, itself included, that not every user can pass through.
+/// Returns the outermost directory on the path to `directory`, itself included, that not every user can traverse.
 pub(crate) fn inaccessible_ancestor(directory: &Path) -> Option<&Path> {
     let is_closed = |above: &&Path| fs::metadata(above).is_ok_and(|data| data.permissions().mode() & 0o001 == 0);
     directory.ancestors().filter(is_closed).last()

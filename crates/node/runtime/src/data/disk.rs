@@ -5,7 +5,8 @@ use icefield_api::FullDisk;
 use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
 
-/// Watches the free space on the disk of the agent's directory. Replicas write their logs and volumes there, and the agent its plans.
+/// Watches the free space on the disk of the agent's directory. Replicas write their logs and volumes there, and the agent its node
+/// configs.
 pub struct DiskMonitor {
     full: watch::Receiver<Option<FullDisk>>,
     _task: JoinSet<()>,

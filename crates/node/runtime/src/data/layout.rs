@@ -10,7 +10,7 @@ use icefield_spec::{ServiceName, ServiceRef};
 /// ```text
 /// format.json            the version of this layout
 /// agent.lock             locked as long as the agent runs
-/// users.json             the user number of each service
+/// users.json             the UID of each service
 /// generation.json        the newest generation
 /// taking-up.json         the number of a generation that the agent has just begun to apply
 /// generations/41.json    one of the last generations that the agent has accepted
@@ -37,7 +37,7 @@ use icefield_spec::{ServiceName, ServiceRef};
 /// volumes/.imported/     the complete data of an import, until it has replaced that of its volumes
 /// volumes/.removed/      volumes that are being removed
 /// private                secrets, in memory: see [`super::private`]
-/// private/mesh/          the configuration of the mesh's proxy, with the keys of services
+/// private/mesh/          the configuration of the mesh proxy, with the keys of services
 /// private/web-3/         the files of web/3 with secrets, and its secret variables until it has read them
 /// ```
 #[derive(Debug, Clone)]
@@ -49,9 +49,9 @@ pub struct DataDir {
 ///
 /// ```text
 /// lock                   locked by the supervisor
-/// run.json               the order for the current run
+/// run.json               the launch spec of the current run
 /// process.json           the process of that run
-/// exit.json              the way in which it ended
+/// exit.json              its exit status
 /// start-error            the reason why it could not be started
 /// ready, outcome.json    the progress of a container or a virtual machine, from its monitor
 /// fence                  the time until which a singleton may run

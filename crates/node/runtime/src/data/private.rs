@@ -19,8 +19,8 @@ pub(crate) const TMPFS_PATHS: [&str; 2] = ["/run", "/dev/shm"];
 const TMPFS: u64 = 0x0102_1994;
 const RAMFS: u64 = 0x8584_58f6;
 
-/// Ensures that [`DataDir::private`] is a directory in memory that nobody else can list. Secrets are kept there as files. The users of
-/// services pass through it to their own files.
+/// Ensures that [`DataDir::private`] is a tmpfs directory that nobody else can list. Secrets are kept there as files. The service users
+/// traverse it to their own files.
 ///
 /// It is a real directory if that is in memory: somebody has mounted a tmpfs there, or the agent's whole directory is on one. Otherwise
 /// it is a link to a directory on one of the machine's tmpfs. `on_disk` allows a directory on disk if there is none.
@@ -94,7 +94,7 @@ pub fn clear(dirs: &DataDir) {
     }
 }
 
-/// Returns the target of a symbolic link; `None` if `path` is not a link.
+/// Returns the target of a symlink; `None` if `path` is not a link.
 fn linked(path: &Path) -> io::Result<Option<PathBuf>> {
     match fs::symlink_metadata(path) {
         Ok(found) if found.is_symlink() => fs::read_link(path).map(Some),

@@ -36,7 +36,7 @@ fn discard(dirs: &DataDir, directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Deletes what an earlier agent has discarded.
+/// Deletes what a previous agent has discarded.
 pub fn empty(dirs: &DataDir) {
     delete_in_background(
         fs::read_dir(dirs.trash()).into_iter().flatten().flatten().map(|entry| entry.path()).collect(),

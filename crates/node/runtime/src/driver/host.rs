@@ -36,7 +36,7 @@ pub struct DriverHost {
     pub exec_dir: Option<PathBuf>,
     /// The Nix program and its store.
     pub nix: NixConfig,
-    /// True if services must not have the rights of the agent.
+    /// True if services must not have the permissions of the agent.
     pub separates_users: bool,
     /// See `AgentConfig::shim_command`.
     pub shim: Vec<OsString>,

@@ -1,6 +1,6 @@
 use std::io::{self, Read, Write};
 
-/// The most bytes of a stream in one frame.
+/// The maximum number of bytes of a stream in one frame.
 pub(crate) const CHUNK_SIZE: usize = 32 << 10;
 /// The maximum frame size in bytes, which is also Linux's limit for one argument.
 const MAX_MESSAGE_BYTES: usize = 128 << 10;

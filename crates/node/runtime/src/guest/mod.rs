@@ -126,7 +126,7 @@ pub(crate) struct GuestRequest {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum GuestAction {
-    /// Does a task. A terminal has its rows and columns, and its type.
+    /// Runs a task. A terminal has its rows and columns, and its type.
     Run { task: GuestTask, terminal: Option<([u16; 2], Option<String>)> },
     /// Sends the workload its stop signal.
     Stop,
@@ -174,7 +174,7 @@ fn own_command() -> io::Result<Command> {
     Ok(command)
 }
 
-/// Returns the command that does a task as a part of the replica.
+/// Returns the command that runs a task as a part of the replica.
 fn enter_command(task: &GuestTask) -> io::Result<Command> {
     let mut command = own_command()?;
     command.arg("enter").arg(serde_json::to_string(task)?);

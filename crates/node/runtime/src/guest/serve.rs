@@ -128,7 +128,7 @@ struct CommandStreams {
     outputs: Vec<FramedOutput>,
 }
 
-/// Does a task, with its streams on the connection. The task is killed if the connection ends.
+/// Runs a task, with its streams on the connection. The task is killed if the connection ends.
 fn run(stream: TcpStream, task: &GuestTask, terminal: Option<([u16; 2], Option<String>)>) -> io::Result<()> {
     let (mut child, streams) = match terminal {
         Some((size, term)) => start_in_terminal(task, size, term)?,

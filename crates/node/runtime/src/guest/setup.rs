@@ -36,7 +36,7 @@ pub(super) fn set_up_identity() -> io::Result<GuestSpec> {
     unpack_files(File::open(identity_disk()?)?).context("read the identity")?;
     let spec = read_spec()?;
     fs::write("/proc/sys/kernel/hostname", &spec.host_name)?;
-    // The second server answers if the guest does not run `guest serve`.
+    // The second server responds if the guest does not run `guest serve`.
     let resolver = spec.resolver.as_ref().map(Resolver::configuration).unwrap_or_default();
     fs::write(format!("{IDENTITY}/resolv.conf"), format!("{resolver}nameserver {NAME_SERVER}\n"))?;
     let device = wait_for("a network device; its kernel needs virtio_net", network_device)?;

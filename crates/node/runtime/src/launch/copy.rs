@@ -3,7 +3,7 @@ use std::path::Path;
 
 use super::FAILED;
 
-/// Writes an archive of the file or directory at `path` to standard output. Returns the exit status.
+/// Writes an archive of the file or directory at `path` to stdout. Returns the exit status.
 pub(crate) fn pack(path: &Path) -> i32 {
     let mut status = 0;
     let packed = icefield_archive::pack(path, io::stdout().lock(), |path, error| {
@@ -17,7 +17,7 @@ pub(crate) fn pack(path: &Path) -> i32 {
     status
 }
 
-/// Unpacks the archive on standard input at `path`. Returns the exit status.
+/// Unpacks the archive on stdin at `path`. Returns the exit status.
 pub(crate) fn unpack(path: &Path) -> i32 {
     let mut status = 0;
     let unpacked = icefield_archive::unpack(io::stdin().lock(), path, |path| {

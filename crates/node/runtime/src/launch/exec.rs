@@ -15,10 +15,10 @@ use super::exec_error::ExecError;
 use super::{DEFERRED_ENV_PREFIX, LaunchSpec, fail, pack, too_long, unpack};
 use crate::data::{ReplicaDir, record};
 
-/// Makes the kernel kill this process when its parent ends. Returns false if the parent has already ended.
+/// Makes the kernel kill this process when its parent exits. Returns false if the parent has already exited.
 pub(crate) fn die_with_parent(parent: &str) -> bool {
     set_parent_process_death_signal(Some(Signal::KILL)).is_ok()
-        // The kernel does not send the signal if the parent ended before the request.
+        // The kernel does not send the signal if the parent exited before the request.
         && getppid().is_some_and(|pid| pid.as_raw_nonzero().to_string() == parent)
 }
 
@@ -87,7 +87,7 @@ pub(crate) fn join_beside_container(spec: &LaunchSpec) -> Result<(), ExecError> 
 }
 
 fn join_cgroup(group: &Path) -> Result<(), ExecError> {
-    // Version 1 can move a single thread. To move a process, the kernel waits for all CPUs, which takes 10 ms and more.
+    // Cgroup v1 can move a single thread. To move a process, the kernel waits for all CPUs, which takes 10 ms and more.
     let tasks = group.join("tasks");
     let file = if tasks.exists() { tasks } else { group.join("cgroup.procs") };
     // `0` stands for the writer.
@@ -99,13 +99,13 @@ fn join_cgroup(group: &Path) -> Result<(), ExecError> {
 pub enum Task {
     /// Runs a program with these arguments.
     Command(PathBuf, Vec<OsString>),
-    /// Writes an archive of a file or directory to standard output.
+    /// Writes an archive of a file or directory to stdout.
     Pack(PathBuf),
-    /// Unpacks the archive on standard input at a path.
+    /// Unpacks the archive on stdin at a path.
     Unpack(PathBuf),
 }
 
-/// Does a task with the user and the surroundings of a replica that has no sandbox.
+/// Runs a task with the user and the execution context of a replica that has no sandbox.
 ///
 /// A command keeps the streams of this process, and its working directory if the service declares none. It also keeps the environment,
 /// in which the program's own variables have the prefix [`DEFERRED_ENV_PREFIX`]. This only returns from a command that cannot be executed.
@@ -128,7 +128,7 @@ pub fn read_spec(dirs: &ReplicaDir) -> Result<LaunchSpec, ExecError> {
     record::read(&dirs.run())?.ok_or_else(|| ExecError::NoLaunchSpec(dirs.run()))
 }
 
-/// Gives this process the cgroups, the user and the surroundings of a replica.
+/// Gives this process the cgroups, the user and the execution context of a replica.
 pub(crate) fn enter_replica(spec: &LaunchSpec, dirs: &ReplicaDir) -> Result<(), ExecError> {
     join_cgroups(spec)?;
     apply_context(spec, dirs)?;

@@ -113,7 +113,7 @@ impl ExecContext {
     }
 }
 
-/// Gives this process the user and the surroundings of a replica's programs. Only its working directory stays.
+/// Gives this process the user and the execution context of a replica's programs. Only its working directory stays.
 ///
 /// The process must have only one thread, because the kernel changes nothing but the calling thread.
 pub(super) fn apply_context(spec: &LaunchSpec, dirs: &ReplicaDir) -> Result<(), ExecError> {

@@ -15,7 +15,7 @@ pub enum ExecError {
     NoLaunchSpec(PathBuf),
     #[error("cannot join the cgroup {}: {source}", group.display())]
     JoinCgroup { group: PathBuf, source: io::Error },
-    /// The cause is left out, because it could reveal some of the content.
+    /// The cause is omitted, because it could reveal some of the content.
     #[error("cannot read {}", .0.display())]
     UnreadableSecrets(PathBuf),
     #[error("the secret variables are missing; the replica will be restarted")]

@@ -35,7 +35,7 @@ pub struct LaunchSpec {
     pub udp_ports: Vec<Name>,
     /// The number of restarts before this run.
     pub restarts: u32,
-    /// The number of failures in a row before this run.
+    /// The number of consecutive failures before this run.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub failures: u32,
     /// The stop signal settings, which the supervisor applies.
@@ -46,7 +46,7 @@ pub struct LaunchSpec {
     pub drain: Millis,
     /// The memory limit.
     pub memory: Bytes,
-    /// Its present size, if the cluster chooses it.
+    /// Its current size, if the cluster chooses it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub size: Option<icefield_spec::Size>,
     /// The process to execute.
@@ -108,7 +108,7 @@ impl LaunchSpec {
         if self.sandbox.is_some() { Access::of_sandbox(owner) } else { Access::of(owner) }
     }
 
-    /// Returns a text that names the program's user, to end an error message with. It is empty if that is the agent's user.
+    /// Returns a string that names the program's user, to end an error message with. It is empty if that is the agent's user.
     pub(super) fn user_suffix(&self) -> String {
         match &self.account {
             Some(account) => format!(" (as user {}, {})", account.name, account.uid),
@@ -180,7 +180,7 @@ pub struct SystemdUnits {
     pub service: String,
     /// The texts of the files in the manager's directory, by path.
     pub files: BTreeMap<String, String>,
-    /// The file in memory with the secret variables.
+    /// The tmpfs file with the secret variables.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secrets: Option<PathBuf>,
 }
@@ -200,7 +200,7 @@ pub enum SystemdManager {
 pub struct SystemdConfig {
     /// The kind of the manager.
     pub manager: SystemdManager,
-    /// The directory that units are linked into. The manager must read it, and a restart of the machine must empty it.
+    /// The directory that units are linked into. The manager must read it, and a reboot must empty it.
     pub unit_dir: PathBuf,
     /// `XDG_RUNTIME_DIR` of a user's manager.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -212,7 +212,7 @@ pub struct SystemdConfig {
 pub struct SecretVariables {
     /// The names of the variables.
     pub names: Vec<String>,
-    /// The file in memory that holds their values until the program starts. Reading it deletes it.
+    /// The tmpfs file that holds their values until the program starts. Reading it deletes it.
     pub file: PathBuf,
 }
 

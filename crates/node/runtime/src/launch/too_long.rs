@@ -4,7 +4,7 @@ use zeroize::Zeroizing;
 
 use super::ProgramSpec;
 
-/// The most bytes that Linux passes on as one argument or variable, with the zero at its end (`MAX_ARG_STRLEN`).
+/// The maximum number of bytes that Linux passes on as one argument or variable, with the zero at its end (`MAX_ARG_STRLEN`).
 const MAX_ARG_STRLEN: usize = 128 << 10;
 
 /// Explains why the kernel refuses to execute a program with "Argument list too long": it names the largest argument or variable.

@@ -1,8 +1,8 @@
 //! The timestamp index of a log file.
 //!
-//! A log file is exactly what the program wrote. Its times are in a second file beside it, such as `log.times` or `log.1.times`.
-//! The second file begins with the inode of its log. Each entry after that has 12 bytes: 6 for a position in the log, and 6 for the
-//! time at which the output from there on was written, in milliseconds since 1970. All numbers are in little-endian order.
+//! A log file is exactly what the program wrote. Its times are in a second file beside it, such as `log.times` or `log.1.times`. The second
+//! file begins with the inode of its log. Each entry after that has 12 bytes: 6 for a position in the log, and 6 for the time at which the
+//! output from there on was written, in milliseconds since the Unix epoch. All numbers are in little-endian order.
 //!
 //! The output that systemd writes has an entry only every few seconds.
 
@@ -92,7 +92,7 @@ impl TimestampWriter {
     }
 }
 
-/// Records the present size of the log at `path`, which another process writes. Later output gets the time `now`.
+/// Records the current size of the log at `path`, which another process writes. Later output gets the time `now`.
 pub fn record_time(path: &Path, now: Timestamp) {
     if let Ok(log) = nonblocking().read(true).open(path)
         && let Ok(data) = log.metadata()

@@ -7,25 +7,25 @@ use zeroize::Zeroizing;
 
 use super::table::Entry;
 
-/// A process identity that is safe against PID reuse. It can also represent no process: some replicas consist only of systemd units that
-/// wait for an event.
+/// A PIDentity that is safe against PID reuse. It can also represent no process: some replicas consist only of systemd units that wait for
+/// an event.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Process {
-    /// The process id; 0 for no process.
+    /// The PID; 0 for no process.
     pub(super) pid: u32,
-    /// The start time, in clock ticks since the machine's start.
+    /// The start time, in clock ticks since boot.
     start: u64,
-    /// The machine's boot id at that time.
+    /// The machine's boot ID at that time.
     boot: String,
 }
 
 impl Process {
-    /// Returns the process that has the process id `pid` now.
+    /// Returns the process that has the PID `pid` now.
     pub fn of(pid: u32) -> io::Result<Self> {
         Ok(Self { pid, start: Entry::read(pid)?.start, boot: boot_id()? })
     }
 
-    /// Returns a process that had the process id `pid`, and has ended.
+    /// Returns a process that had the PID `pid`, and has ended.
     pub fn of_exited(pid: u32) -> Self {
         Self { pid, start: u64::MAX, boot: boot_id().unwrap_or_default() }
     }
@@ -35,7 +35,7 @@ impl Process {
         Self::of_exited(0)
     }
 
-    /// Returns its process id; `None` if this stands for no process.
+    /// Returns its PID; `None` if this stands for no process.
     pub const fn pid(&self) -> Option<u32> {
         if self.pid == 0 { None } else { Some(self.pid) }
     }
@@ -62,7 +62,7 @@ impl Process {
         named.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
     }
 
-    /// True if the machine has not restarted since the process started.
+    /// True if the machine has not rebooted since the process started.
     pub fn is_from_current_boot(&self) -> bool {
         boot_id().is_ok_and(|boot| boot == self.boot)
     }
@@ -72,7 +72,7 @@ impl Process {
         self.start <= start
     }
 
-    /// True if another process has its process id now.
+    /// True if another process has its PID now.
     pub(super) fn is_replaced(&self) -> bool {
         Entry::read(self.pid).is_ok_and(|entry| entry.start != self.start)
     }

@@ -8,8 +8,8 @@ use rustix::process::{Flock, FlockType, fcntl_getlk};
 
 /// The exclusive lock for running a replica. A supervisor holds it for its whole lifetime.
 ///
-/// This is a record lock, because the kernel tells who holds one. So the holder can be found even if all other files are lost, and
-/// its process id cannot be that of another process.
+/// This is a record lock, because the kernel tells who holds one. So the holder can be found even if all other files are lost, and its PID
+/// cannot be that of another process.
 #[derive(Debug)]
 pub struct RunLock {
     _file: File,
@@ -28,7 +28,7 @@ impl RunLock {
     }
 }
 
-/// Returns the process id of another process that holds the lock at `path`.
+/// Returns the PID of another process that holds the lock at `path`.
 pub fn lock_holder(path: &Path) -> io::Result<Option<u32>> {
     let file = match OpenOptions::new().write(true).open(path) {
         Ok(file) => file,

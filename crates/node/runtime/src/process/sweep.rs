@@ -10,8 +10,8 @@ pub fn signal_group(process: &Process, signal: Signal) {
     if process.is_alive()
         && let Some(pid) = number(process.pid)
     {
-        // The process has not created its group yet, so it is signalled alone. Any other error means that it has just ended, which
-        // is the purpose of the signal anyway.
+        // The process has not created its group yet, so it is signalled alone. Any other error means that it has just exited, which is the
+        // purpose of the signal anyway.
         if kill_process_group(pid, signal) == Err(rustix::io::Errno::SRCH) {
             let _ = kill_process(pid, signal);
         }
@@ -79,7 +79,7 @@ pub fn lineage(pid: u32) -> Vec<u32> {
     lineage
 }
 
-/// Returns the processes among `all` that `ancestor` or one of its descendants has started, and that have not ended.
+/// Returns the processes among `all` that `ancestor` or one of its descendants has started, and that have not exited.
 fn descendants(ancestor: u32, all: Vec<Entry>) -> Vec<Entry> {
     let mut children: BTreeMap<u32, Vec<Entry>> = BTreeMap::new();
     for entry in all {
@@ -99,8 +99,8 @@ fn descendants(ancestor: u32, all: Vec<Entry>) -> Vec<Entry> {
 
 /// Kills what is left of the session that `leader` began, and returns the number of killed processes.
 ///
-/// The kernel does not reuse a session's id while any of its processes exists. So every process with this session id belongs to
-/// `leader`, unless all of them had ended and another process took the id.
+/// The kernel does not reuse a session's id while any of its processes exists. So every process with this session id belongs to `leader`,
+/// unless all of them had exited and another process took the id.
 pub fn kill_session(leader: &Process) -> usize {
     if !leader.is_from_current_boot() || leader.is_replaced() {
         return 0;
@@ -111,8 +111,8 @@ pub fn kill_session(leader: &Process) -> usize {
 
 /// Kills every child of the calling process.
 ///
-/// A child subreaper becomes the parent of all descendants whose own parents have ended. So it reaches each of them by repeating
-/// this until it has no children.
+/// A child subreaper becomes the parent of all descendants whose own parents have exited. So it reaches each of them by repeating this
+/// until it has no children.
 pub(crate) fn kill_descendants() {
     let own = std::process::id();
     kill(table::all().into_iter().filter(|entry| entry.parent == own));

@@ -11,7 +11,7 @@ pub(super) struct Entry {
     /// The id of its process group.
     pub(super) group: u32,
     pub(super) session: u32,
-    /// The start time, in clock ticks since the machine's start.
+    /// The start time, in clock ticks since boot.
     pub(super) start: u64,
 }
 
@@ -46,13 +46,13 @@ impl Entry {
         })
     }
 
-    /// True if the process has ended. That includes a zombie, whose parent has not reaped it yet.
+    /// True if the process has exited. That includes a zombie, whose parent has not reaped it yet.
     pub(super) const fn has_ended(&self) -> bool {
         matches!(self.state, 'Z' | 'X')
     }
 }
 
-/// Returns all processes in no particular order. Those that end meanwhile are left out.
+/// Returns all processes in no particular order. Those that exit meanwhile are omitted.
 pub(super) fn all() -> Vec<Entry> {
     let Ok(directory) = std::fs::read_dir("/proc") else { return Vec::new() };
     let pids = directory.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok());

@@ -31,7 +31,7 @@ impl Fence {
         Uptime::now() >= self.until
     }
 
-    /// Returns when the deadline has passed. It reads the file only when the known deadline is reached.
+    /// Waits until the deadline has passed. It reads the file only when the known deadline is reached.
     pub(super) async fn expired(&mut self) -> io::Result<()> {
         while !self.is_expired() {
             self.timer.set(TimerfdTimerFlags::ABSTIME, self.until.timespec())?;

@@ -30,7 +30,7 @@ pub(super) struct RunningProgram<'a> {
 
 /// The signals that a supervisor receives.
 pub(super) struct Signals {
-    /// A child has ended.
+    /// A child has exited.
     children: tokio::signal::unix::Signal,
     /// The agent has left a [`StopRequest`].
     requests: tokio::signal::unix::Signal,
@@ -132,7 +132,7 @@ impl RunningProgram<'_> {
         }
     }
 
-    /// Returns the agent's request to end this run, if there is one.
+    /// Returns the agent's request to stop this run, if there is one.
     fn stop_request(&self) -> Option<StopRequest> {
         let request = record::read::<StopRequest>(&self.dirs.stop()).ok().flatten()?;
         Some(request).filter(|request| request.run == self.spec.run)
@@ -150,7 +150,7 @@ impl RunningProgram<'_> {
 }
 
 impl ProgramOutput {
-    /// Copies one piece of the output to the log.
+    /// Copies one chunk of the output to the log.
     fn copy(&mut self) {
         let mut buffer = [0; 64 << 10];
         match self.pipe.try_read(&mut buffer) {
@@ -160,7 +160,7 @@ impl ProgramOutput {
         }
     }
 
-    /// Copies all that is in the pipe after the program has ended.
+    /// Copies all that is in the pipe after the program has exited.
     pub(super) fn drain_output(&mut self) {
         let mut buffer = [0; 64 << 10];
         // `try_read` would miss the final output if the runtime has not seen it arrive yet.
@@ -178,7 +178,7 @@ fn kill_later(timer: &Timer, at: Uptime) -> io::Result<Stage> {
     Ok(Stage::Terminating(at))
 }
 
-/// Returns when the deadline of a singleton has passed; never for other replicas.
+/// Waits until the deadline of a singleton has passed; forever for other replicas.
 async fn expired(fence: Option<&mut Fence>) -> io::Result<()> {
     match fence {
         Some(fence) => fence.expired().await,
@@ -186,7 +186,7 @@ async fn expired(fence: Option<&mut Fence>) -> io::Result<()> {
     }
 }
 
-/// Reaps all children that have ended. Returns the program's status if it is one of them, and true if no other children are left.
+/// Reaps all children that have exited. Returns the program's status if it is one of them, and true if no other children are left.
 fn reap(program: Pid) -> (Option<WaitStatus>, bool) {
     let mut status = None;
     loop {

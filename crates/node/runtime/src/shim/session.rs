@@ -83,7 +83,7 @@ fn watch(pid: Option<u32>) -> io::Result<Option<AsyncFd<OwnedFd>>> {
     pid.map_or(Ok(None), pidfd)
 }
 
-/// Returns when a process has ended; never if there is none.
+/// Waits until a process has exited; forever if there is none.
 async fn ended(process: Option<AsyncFd<OwnedFd>>) {
     match process {
         Some(process) => {

@@ -19,8 +19,7 @@ use crate::log::RotatingLog;
 use crate::process::{Process, RunLock, kill_descendants};
 use crate::time::unix_time;
 
-/// The line that a supervisor writes to its standard output when the program's process exists. After an error, it writes that
-/// instead.
+/// The line that a supervisor writes to its stdout when the program's process exists. After an error, it writes that instead.
 pub const STARTED: &str = "started";
 
 /// The time to wait for killed processes to exit. They only take longer if the kernel is stuck.
@@ -122,7 +121,7 @@ pub(super) fn kill_orphans(orphans: &OrphanProcesses) {
     }
 }
 
-/// Reaps all children that have ended. Returns true if no others are left.
+/// Reaps all children that have exited. Returns true if no others are left.
 fn is_childless() -> bool {
     loop {
         match rustix::process::wait(WaitOptions::NOHANG) {

@@ -48,10 +48,10 @@ pub struct UnitReplica<'a> {
 }
 
 impl Systemd {
-    /// Checks that the manager answers.
+    /// Checks that the manager responds.
     ///
     /// # Errors
-    /// It does not answer, or its directory for units cannot be created.
+    /// It does not respond, or its directory for units cannot be created.
     pub async fn open(config: SystemdConfig, shim: Vec<OsString>) -> Result<Self, SystemdError> {
         let manager = match config.manager {
             SystemdManager::System => "system",

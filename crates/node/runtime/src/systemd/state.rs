@@ -10,9 +10,9 @@ pub struct UnitState {
     pub(crate) active: String,
     /// The property `Result`, such as `success` or `oom-kill`.
     pub result: String,
-    /// The process id of its main process; 0 for none.
+    /// The PID of its main process; 0 for none.
     pub main_pid: u32,
-    /// The process id of its last main process; 0 for none.
+    /// The PID of its last main process; 0 for none.
     pub last_pid: u32,
     /// The way in which that process ended, as a code of `waitid`: 1 for an exit, 2 and 3 for a signal.
     code: i32,
@@ -23,7 +23,7 @@ pub struct UnitState {
     condition: bool,
     /// True if these conditions were checked, so that systemd has tried to start it.
     pub was_tried: bool,
-    /// The invocation id, which is another one after each start.
+    /// The invocation ID, which is another one after each start.
     pub invocation: String,
     load_error: String,
 }
@@ -68,7 +68,7 @@ impl UnitState {
         matches!(self.active.as_str(), "active" | "reloading")
     }
 
-    /// Returns how it ended. `limit` is its memory limit.
+    /// Returns how it exited. `limit` is its memory limit.
     pub fn outcome(&self, limit: Bytes) -> Outcome {
         let unknown = |message: &str| Outcome::Unknown { message: message.to_owned() };
         if !self.load_error.is_empty() {

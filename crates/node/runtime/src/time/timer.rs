@@ -27,7 +27,7 @@ impl Timer {
         Ok(())
     }
 
-    /// Returns when the timer has fired. That may still be because of a previous setting.
+    /// Waits until the timer has fired. That may still be because of a previous setting.
     pub(crate) async fn fired(&self) -> io::Result<()> {
         // The timer is never read: setting it again is enough to make it fire again.
         self.0.readable().await?.clear_ready();

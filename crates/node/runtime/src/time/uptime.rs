@@ -15,19 +15,19 @@ impl Uptime {
     /// The start of the machine. It also stands for "never" where the latest of several times counts.
     pub const START: Self = Self(0);
 
-    /// Returns the present time.
+    /// Returns the current time.
     pub fn now() -> Self {
         let now = clock_gettime(ClockId::Boottime);
         let seconds = u64::try_from(now.tv_sec).unwrap_or(0);
         Self(seconds.saturating_mul(1_000).saturating_add(u64::try_from(now.tv_nsec).unwrap_or(0) / 1_000_000))
     }
 
-    /// Creates a time from the milliseconds since the machine's start.
+    /// Creates a time from the milliseconds since boot.
     pub const fn from_millis(millis: u64) -> Self {
         Self(millis)
     }
 
-    /// Returns the milliseconds since the machine's start.
+    /// Returns the milliseconds since boot.
     pub const fn millis(self) -> u64 {
         self.0
     }

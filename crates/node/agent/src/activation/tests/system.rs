@@ -106,7 +106,7 @@ impl FakeHost {
         Running { input, contact, reports, task }
     }
 
-    /// Asserts that a system is completely active and undamaged: in the profile, running, and used at the machine's next start.
+    /// Asserts that a system is completely active and undamaged: in the profile, running, and used at the next boot.
     fn assert_fully_active(&self, version: &str) {
         let expected = self.system(version);
         for link in ["profiles/system", "run/current-system", "boot/default"] {
@@ -277,7 +277,7 @@ async fn an_unhealthy_node_rolls_back() {
 #[tokio::test]
 async fn a_restarted_agent_waits_for_a_detached_switch() {
     let host = FakeHost::with(&["v1", "v2"]);
-    // As with systemd-run, the started command goes on when this one is killed.
+    // As with systemd-run, the started command keeps running when this one is killed.
     let script = r#"
         echo begun >> "$NIX_HOST/turns"
         case "$1" in *-v2/*) until [ -e "$NIX_HOST/go" ]; do sleep 0.02; done ;; esac

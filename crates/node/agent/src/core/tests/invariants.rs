@@ -7,13 +7,13 @@ use super::*;
 /// An event on a node.
 #[derive(Debug, Clone)]
 enum NodeEvent {
-    /// A new plan with these versions of `web/0`, `web/1` and `web/2`; 0 leaves the replica out.
+    /// A new node config with these versions of `web/0`, `web/1` and `web/2`; 0 leaves the replica out.
     Plan([u32; 3]),
     /// Time passes, in milliseconds.
     Wait(u64),
     /// The start of a process succeeds or fails.
     Launch(usize, bool),
-    /// A process ends.
+    /// A process exits.
     End(usize),
     /// A health check succeeds or fails.
     CheckDone(usize, bool),
@@ -47,7 +47,7 @@ fn versions(versions: [u32; 3]) -> NodeConfig {
 }
 
 impl RealProcesses {
-    /// Carries out the agent's decisions, and asserts that this is possible.
+    /// Executes the agent's decisions, and asserts that this is possible.
     fn execute(&mut self, world: &mut World) {
         for _ in 0..10 {
             let (actions, due) = world.decide();

@@ -331,7 +331,7 @@ fn a_blocked_replica_is_not_started_and_reports_why() {
     assert_eq!(world.act(), [""; 0]);
     held(&mut world, &[]);
     assert_eq!(world.act(), ["start web/0"]);
-    // A replica that is no longer planned is stopped all the same.
+    // A replica that is no longer planned is stopped anyway.
     world.on_event("web/0", started());
     held(&mut world, &[("web/0", "waits")]);
     world.plan = Some(plan(&[]));

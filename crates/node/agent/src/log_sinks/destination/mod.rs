@@ -26,7 +26,7 @@ use super::line::LogLine;
 #[derive(Debug)]
 pub(crate) struct NodeContext {
     pub(crate) node: Name,
-    /// A PEM file with the CAs that this node trusts.
+    /// The node's CA bundle, in PEM format.
     pub(crate) authorities: PathBuf,
     /// The variables of commands.
     pub(crate) environment: BTreeMap<String, String>,
@@ -120,7 +120,7 @@ impl Destination {
         })
     }
 
-    /// Returns the size in bytes above which a line must be divided.
+    /// Returns the size in bytes above which a line must be split.
     pub(super) const fn max_line_length(&self) -> usize {
         match self {
             Self::Http(_) | Self::Command(_) => Self::MAX_LINE_LENGTH,

@@ -47,7 +47,7 @@ async fn an_oom_kill_of_a_child_process_is_reported() {
     let reported = fixture.report("web/0", |report| report.message.is_some()).await;
     let message = reported.message.as_deref().unwrap();
     if std::path::Path::new("/sys/fs/cgroup/cgroup.controllers").exists() {
-        // With version 2, the kernel kills the whole replica.
+        // With cgroup v2, the kernel kills the whole replica.
         return assert_eq!(message, "OOM-killed: out of memory (limit 32MiB)");
     }
     assert_eq!((reported.state, reported.oom_kills, reported.restarts), (ReplicaState::Healthy, 1, 0), "{message}");

@@ -19,7 +19,7 @@ use crate::data::{ReplicaDir, record};
 use crate::launch::{DEFERRED_ENV_PREFIX, Task, pack, unpack};
 use crate::process::Process;
 
-/// Does a task in a running container, and returns the exit status.
+/// Runs a task in a running container, and returns the exit status.
 pub(super) fn enter(container: &ContainerSpec, dirs: &ReplicaDir, task: &Task) -> io::Result<i32> {
     match task {
         // Only the OCI runtime applies all of the container's restrictions, such as its seccomp filter.

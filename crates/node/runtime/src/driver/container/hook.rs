@@ -174,8 +174,8 @@ fn call_monitor(directory: &Path, is_local: bool) -> io::Result<()> {
     monitor.read_exact(&mut [0])
 }
 
-/// Disables IPv6 in this network namespace, except on loopback. The bridge routes none, but a link-local address would bypass the
-/// firewall of the mesh.
+/// Disables IPv6 in this network namespace, except on loopback. The bridge routes none, but a link-local address would bypass the mesh
+/// firewall.
 fn disable_ipv6() -> io::Result<()> {
     // Podman creates the interface after this hook if the container has a user namespace, and else before.
     for interface in ["default", "eth0"] {

@@ -123,7 +123,7 @@ fn pin_bridge_address(podman: &Podman) {
     let _ = run_tool(Command::new("/bin/sh").args(["-c", SCRIPT]).env("PATH", &podman.path), Duration::from_secs(10));
 }
 
-/// Waits until Podman has started the container. Returns true if the container was asked to end meanwhile.
+/// Waits until Podman has started the container. Returns true if the container was asked to stop meanwhile.
 async fn await_start(
     monitor: &mut Monitor,
     child: Pid,
@@ -175,7 +175,7 @@ fn limit_options(spec: &LaunchSpec) -> Vec<String> {
     options
 }
 
-/// Returns the file in memory from which Podman reads the variables of the container `name`.
+/// Returns the tmpfs file from which Podman reads the variables of the container `name`.
 pub(super) fn variables_file(podman: &Podman, name: &str) -> PathBuf {
     podman.memory.join(format!("{name}.env"))
 }
@@ -235,7 +235,7 @@ fn read_pid(file: &str) -> io::Result<Pid> {
     number.and_then(Pid::from_raw).ok_or_else(|| io::Error::other(format!("Podman wrote no PID to {file}")))
 }
 
-/// Opens the container's first process, and records it. Returns `None` if it has ended already.
+/// Opens the container's first process, and records it. Returns `None` if it has exited already.
 fn first_process(conmon: Pid) -> io::Result<Option<AsyncFd<OwnedFd>>> {
     let pid = read_pid(FIRST_PID)?.as_raw_nonzero().get().unsigned_abs();
     let (Some(opened), Ok(process)) = (pidfd(pid)?, Process::of(pid)) else { return Ok(None) };
@@ -276,7 +276,7 @@ impl RunningContainer {
                     MonitorEvent::Changed => {}
                 },
                 () = ended(self.first.as_ref()) => {
-                    // In version 1, the count is in the container's own group, which Podman is about to remove.
+                    // In cgroup v1, the count is in the container's own group, which Podman is about to remove.
                     out_of_memory = was_oom_killed();
                     self.first = None;
                 }
@@ -312,7 +312,7 @@ impl RunningContainer {
 
     fn signal(&self, signal: Signal) {
         if let Some(first) = &self.first {
-            // It may have just ended.
+            // It may have just exited.
             let _ = pidfd_send_signal(first.get_ref(), signal);
         }
     }

@@ -160,7 +160,7 @@ fn process_options(launch: &Launch<'_>) -> Result<Vec<String>, StartError> {
     // Podman would set these two higher than the agent's own, which are the operator's.
     let mut limits = process.limits.clone();
     let highest = |resource| getrlimit(resource).maximum;
-    // Podman lowers its own limit to the number of process ids, and may not be able to raise it again.
+    // Podman lowers its own limit to the number of PIDs, and may not be able to raise it again.
     let ids = fs::read_to_string("/proc/sys/kernel/pid_max").ok().and_then(|text| text.trim().parse().ok());
     let processes = highest(Resource::Nproc).into_iter().chain(ids).min();
     for (resource, own) in [(LimitedResource::Nofile, highest(Resource::Nofile)), (LimitedResource::Nproc, processes)] {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, ptsname, unlockpt};
 
-/// The most bytes that are read at once.
+/// The maximum number of bytes that are read at once.
 const MAX_LINE: u64 = 64 << 10;
 
 /// A pseudoterminal whose output goes to the replica's log.

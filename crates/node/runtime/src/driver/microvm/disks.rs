@@ -26,7 +26,7 @@ const MKE2FS_OPTIONS: [&str; 9] = ["-q", "-F", "-t", "ext4", "-O", "^has_journal
 
 /// The origin of a shared file.
 pub(super) enum Source {
-    /// The agent's own program, for a disk on which it runs in any guest.
+    /// The agent's executable, for a disk on which it runs in any guest.
     Tools(HostFile),
     /// A copy of a host file, with a label for messages. Service users may not be able to read the original.
     Copy(&'static str, HostFile),

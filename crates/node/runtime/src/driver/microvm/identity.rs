@@ -40,7 +40,7 @@ impl IdentityDisk {
     }
 }
 
-/// Returns a tar archive with texts that only root may read, and with files of the node. Files that are missing are left out.
+/// Returns a tar archive with texts that only root may read, and with files of the node. Files that are missing are omitted.
 pub(super) fn archive(texts: &[(&str, &[u8])], files: &BTreeMap<String, PathBuf>) -> io::Result<Zeroizing<Vec<u8>>> {
     let mut bytes = Zeroizing::new(Vec::new());
     let mut archive = Builder::new(&mut *bytes);

@@ -1,7 +1,7 @@
 //! The microVM driver, based on QEMU or Firecracker. The guest is a NixOS system, any kernel with a root disk, or a container image.
 //!
-//! All replicas of a unit boot from the same read-only files. A replica gets its name, variables and secrets on a small disk in
-//! memory, and Icefield's own program on another one; see [`crate::guest`]. The serial console is the log.
+//! All replicas of a unit boot from the same read-only files. A replica gets its name, variables and secrets on a small disk in memory, and
+//! the guest agent on another one; see [`crate::guest`]. The serial console is the log.
 //!
 //! - `boot` finds or generates the files that a unit boots from, using `disks`.
 //! - `spec` describes the virtual machine of one replica.

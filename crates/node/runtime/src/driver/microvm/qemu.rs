@@ -19,8 +19,8 @@ pub(super) const SOCKET: &str = "vmm.sock";
 /// The timeout for a QMP response.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns the command line of QEMU. The guest's console is its standard output, and it keeps what the guest writes to its root in
-/// its working directory.
+/// Returns the command line of QEMU. The guest's console is its stdout, and it keeps what the guest writes to its root in its working
+/// directory.
 pub(super) fn command(hardware: &Hardware, identity: &Path, forwards: &[Forward]) -> io::Result<Command> {
     let mut command = Command::new(PROGRAM);
     command.env_clear().env("PATH", &hardware.path).env("TMPDIR", ".");
@@ -84,7 +84,7 @@ pub(super) fn command(hardware: &Hardware, identity: &Path, forwards: &[Forward]
 /// Returns kernel options that preset the TSC frequency of an emulated machine to the host's. On a busy node, the guest would hang while
 /// calibrating it.
 fn emulated_clock() -> String {
-    // On x86, BogoMIPS are twice the megahertz of the time stamp counter, whatever the present speed of the CPU is.
+    // On x86, BogoMIPS are twice the megahertz of the time stamp counter, whatever the current speed of the CPU is.
     let info = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
     let bogomips =
         info.lines().find_map(|line| line.strip_prefix("bogomips")?.split(':').nth(1)?.trim().parse::<f64>().ok());
@@ -115,7 +115,7 @@ impl Qmp {
         Ok(qmp)
     }
 
-    /// Carries out a command, and returns its result.
+    /// Executes a command, and returns its result.
     pub(super) fn execute(&mut self, command: &str, arguments: &Value) -> io::Result<Value> {
         self.0.get_mut().write_all(json!({"execute": command, "arguments": arguments}).to_string().as_bytes())?;
         loop {

@@ -70,7 +70,7 @@ async fn start_qemu(monitor: &mut Monitor, machine: &VmSpec, identity: &Identity
     let vmm =
         monitor.spawn(command.args(["-incoming", "fd:0"]), File::open(file).context("read its snapshot")?.into())?;
     let deadline = Instant::now() + machine.boot_timeout.duration();
-    // The socket is missing at first. If QEMU ends, the caller finds out why.
+    // The socket is missing at first. If QEMU exits, the caller finds out why.
     while !spawn_blocking(snapshot::resume).await?.unwrap_or(false) && monitor.status(vmm).is_none() {
         let event = monitor.next(Some(Instant::now() + Duration::from_millis(2))).await?;
         if event == MonitorEvent::Stop || Instant::now() > deadline {

@@ -17,9 +17,9 @@ use crate::driver::{DriverHost, Launch, not_built};
 
 /// The largest configuration of an image, in bytes.
 const MAX_CONFIG_BYTES: u64 = 4 << 20;
-/// The most bytes in all layers of an image when they are decompressed.
+/// The maximum number of bytes in all layers of an image when they are decompressed.
 const MAX_IMAGE_BYTES: u64 = 32 << 30;
-/// The longest time for unpacking an image.
+/// The timeout for unpacking an image.
 const LOAD_TIMEOUT: Duration = Duration::from_secs(1_800);
 
 /// An image whose packages are on this node.
@@ -122,7 +122,7 @@ impl NodeImage {
 
     /// Writes an OCI image layout to `directory`, which is on the disk with `disk`. Returns the id that Podman will give the image.
     ///
-    /// Podman reads an image with the agent's rights, so it gets only cleaned layers and the settings that it needs.
+    /// Podman reads an image with the agent's permissions, so it gets only cleaned layers and the settings that it needs.
     fn write_layout(&self, directory: &Path, disk: &Path) -> io::Result<Hash> {
         let blobs = directory.join("blobs/sha256");
         fs::create_dir_all(&blobs)?;
@@ -188,7 +188,7 @@ fn tag(name: &str) -> String {
 }
 
 fn unload(podman: &Podman, name: &str) {
-    // This fails while a container uses the image. It is tried again later.
+    // This fails while a container uses the image. It is retried later.
     match run_tool(podman.command().args(["rmi", "--ignore", &tag(name)]), Podman::TIMEOUT) {
         Ok(()) => drop(fs::remove_file(podman.directory.join("images").join(name))),
         Err(error) => tracing::debug!(%error, name, "cannot remove an image; will retry"),

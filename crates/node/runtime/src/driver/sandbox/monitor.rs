@@ -27,11 +27,11 @@ pub(crate) struct Monitor {
     /// The ends of the pipe that all children write to.
     output: Receiver,
     input: PipeWriter,
-    /// The children that have ended, by process id.
+    /// The children that have exited, by PID.
     ended: BTreeMap<i32, WaitStatus>,
     children: unix::Signal,
     stop: unix::Signal,
-    /// Arrives when the supervisor has ended.
+    /// Arrives when the supervisor has exited.
     abandoned: unix::Signal,
     reloads: Vec<(Signal, unix::Signal)>,
 }
@@ -39,7 +39,7 @@ pub(crate) struct Monitor {
 /// The reason why [`Monitor::next`] has returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MonitorEvent {
-    /// A child has ended, or there was output.
+    /// A child has exited, or there was output.
     Changed,
     /// The supervisor has requested a stop.
     Stop,
@@ -108,7 +108,7 @@ impl Monitor {
         Ok(Pid::from_child(&child.context(format_args!("start {}", command.get_program().display()))?))
     }
 
-    /// Returns the status of a child, if it has ended. All of its output has then reached the console.
+    /// Returns the status of a child, if it has exited. All of its output has then reached the console.
     pub(crate) fn status(&self, child: Pid) -> Option<WaitStatus> {
         self.ended.get(&child.as_raw_nonzero().get()).copied()
     }

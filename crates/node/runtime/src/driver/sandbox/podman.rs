@@ -21,14 +21,14 @@ use crate::process::{Process, boot_id, signal_process};
 /// The directories of Podman's storage that describe containers. They contain the values of secret variables, so they are in memory.
 const CONTAINER_STATE_DIRS: [&str; 3] = ["libpod", "overlay-containers", "secrets"];
 
-/// The Podman of one agent. It has its own storage, which lasts until the machine restarts: images are loaded again from their
-/// packages then. So neither left-over containers nor a storage that a power cut has damaged can keep a node from working.
+/// The Podman of one agent. It has its own storage, which lasts until the machine reboots: images are loaded again from their packages
+/// then. So neither left-over containers nor a storage that a power cut has damaged can keep a node from working.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Podman {
     program: PathBuf,
     /// The directory on the disk, with the images and what containers write.
     pub(crate) directory: PathBuf,
-    /// The directory in memory, with the state of the containers.
+    /// The tmpfs directory, with the state of the containers.
     pub(crate) memory: PathBuf,
     /// The boot that these directories belong to.
     boot: String,
@@ -178,7 +178,7 @@ impl Podman {
     }
 }
 
-/// Creates a directory in memory that only the agent can enter. Its path is short, because Podman puts sockets there.
+/// Creates a tmpfs directory that only the agent can enter. Its path is short, because Podman puts sockets there.
 fn memory_directory(dirs: &DataDir) -> io::Result<PathBuf> {
     if let Some(before) = Podman::recorded(dirs) {
         before.remove_memory();

@@ -26,7 +26,7 @@ pub fn run_tool(command: &mut Command, limit: Duration) -> io::Result<()> {
     run_tool_into(command, Stdio::null(), limit)
 }
 
-/// Runs a program like [`run_tool`], and writes its standard output to `output`.
+/// Runs a program like [`run_tool`], and writes its stdout to `output`.
 pub(crate) fn run_tool_into(command: &mut Command, output: impl Into<Stdio>, limit: Duration) -> io::Result<()> {
     run(command.stdout(output), limit, || Ok(()))
 }

@@ -145,7 +145,7 @@ async fn replicas_keep_running_while_systemd_is_unreachable() {
     let report = fixture.report("web/0", |report| report.restarts == 1 && report.pid.is_some()).await;
     assert_eq!(report.message.as_deref(), Some("restarted after: killed by SIGKILL"));
 
-    // An agent that starts while systemd does not answer must not end the replica either.
+    // An agent that starts while systemd does not respond must not end the replica either.
     let pid = fixture.healthy("web/0").await;
     let silence = UnreachableManager::of(&systemd);
     fixture.kill_agent();
