@@ -8,7 +8,7 @@ use tar::{Archive, EntryType};
 
 use crate::entry::EntryReader;
 
-/// The position of the mark in the header of a tar archive, and the mark.
+/// The offset of the magic bytes in a tar header, and their value.
 const MAGIC_OFFSET: usize = 257;
 const USTAR: &[u8] = b"ustar";
 
@@ -55,7 +55,7 @@ pub fn extract_files(file: File, to: &Path, limit: u64) -> io::Result<()> {
     Err(io::Error::other(format!("the archive has more than {MAX_FILES} files")))
 }
 
-/// Returns `path` below `top`, or `None` if it leads out of that. There are no links below `top`.
+/// Joins `path` to `top`, or returns `None` if it would escape. There are no links below `top`.
 fn below(top: &Path, path: &Path) -> Option<PathBuf> {
     let mut parts = Vec::new();
     for part in path.components() {
@@ -89,7 +89,7 @@ fn open(mut file: File, limit: u64) -> io::Result<Option<Archive<impl Read>>> {
     };
     let mut limited = LimitedReader::new(decompressed, limit);
     let mut head = Vec::new();
-    // What cannot be decompressed is no archive, but may be a program that begins in the same way.
+    // A file that cannot be decompressed is not an archive, but may be an executable with the same first bytes.
     let is_archive = Read::by_ref(&mut limited).take(512).read_to_end(&mut head).is_ok() && has_magic(&head);
     Ok(is_archive.then(|| Archive::new(Cursor::new(head).chain(limited))))
 }
@@ -98,7 +98,7 @@ fn has_magic(head: &[u8]) -> bool {
     head.get(MAGIC_OFFSET..).is_some_and(|rest| rest.starts_with(USTAR))
 }
 
-/// Refuses to read more than a number of bytes, since a small file can be decompressed to any size.
+/// A reader with a size limit, against decompression bombs.
 pub(crate) struct LimitedReader<R> {
     from: R,
     left: u64,

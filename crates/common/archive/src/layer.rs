@@ -22,7 +22,7 @@ type RecordsByKey = BTreeMap<String, Vec<u8>>;
 /// Copies a layer without its devices and named pipes, which a container engine may open outside of the container. The layer may
 /// be compressed with gzip or Zstandard, and the copy is not.
 ///
-/// All headers are written again, so that a reader with other rules cannot find further files in the copy.
+/// All headers are rewritten, so that a different tar parser cannot find smuggled files in the copy.
 ///
 /// # Errors
 /// The layer is damaged, has more than `limit` bytes when it is decompressed, or has a sparse file or a path with `..`.

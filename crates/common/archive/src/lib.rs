@@ -1,7 +1,7 @@
 //! Files and directories as a stream of bytes, for copies between machines that do not trust each other.
 //!
-//! [`pack`] writes a tar archive of one file or directory, even while programs change it. [`unpack`] creates the copy. Whatever the
-//! archive contains, it writes nothing outside of the destination, and each file is there whole or not at all.
+//! [`pack`] writes a tar archive of one file or directory, even while processes modify it. [`unpack`] creates the copy. Whatever the
+//! archive contains, it writes nothing outside the destination, and creates each file atomically.
 //!
 //! [`pack_exactly`] and [`unpack_exactly`] copy the data of services with everything that belongs to it. [`extract`] takes archives
 //! that other programs have made, and [`clean_layer`] makes a layer of an image safe for a container engine.

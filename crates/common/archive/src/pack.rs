@@ -9,8 +9,8 @@ use tar::{Builder, EntryType, Header};
 
 /// Writes an archive of the file or directory at `path` to `to`. If `path` itself is a symbolic link, the archive has its target.
 ///
-/// Files below that cannot be read are left out, and so are sockets and the like; `skipped` is called for each. A file that changes
-/// its size meanwhile is cut off or filled up with zeros.
+/// Unreadable files, sockets and the like are skipped; `skipped` is called for each. A file whose size changes meanwhile is truncated or
+/// padded with zeros.
 ///
 /// # Errors
 /// `path` cannot be read, or `to` cannot be written.

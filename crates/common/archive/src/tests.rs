@@ -17,7 +17,7 @@ fn unpacked(archive: &[u8], destination: &Path) -> Result<(Unpacked, Vec<String>
     unpack(archive, destination, |path| skipped.push(path.to_owned())).map(|done| (done, skipped))
 }
 
-/// Returns an archive with entries that no decent program writes.
+/// Returns an archive with malicious entries.
 fn hostile(entries: &[(&[u8], EntryType, &str)]) -> Vec<u8> {
     let mut archive = Builder::new(Vec::new());
     for (path, kind, content) in entries {

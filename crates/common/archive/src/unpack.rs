@@ -39,10 +39,10 @@ pub enum UnpackError {
         /// The error of the system.
         source: io::Error,
     },
-    /// The archive cannot be read, or breaks off.
+    /// The archive is unreadable or truncated.
     #[error("the copy was interrupted: {0}")]
     Read(io::Error),
-    /// The archive has a path that leads out of the destination. Only an attacker writes such a path.
+    /// The archive has a path that escapes the destination: a path traversal attack.
     #[error("copy aborted: the sender tried to write {0:?}, which is outside of the destination")]
     Outside(String),
 }
@@ -100,7 +100,7 @@ pub fn unpack(from: impl Read, destination: &Path, mut skipped: impl FnMut(&str)
     Ok(done)
 }
 
-/// The directories that lead to the current one. They stay open, so that nobody can replace one by a link to somewhere else.
+/// The ancestors of the current directory. They stay open, so that none can be swapped for a symlink.
 struct Tree {
     base: OwnedFd,
     /// The name that the copy gets, if not its own.
@@ -196,7 +196,7 @@ impl Tree {
     }
 }
 
-/// Writes a file under another name first, so that nobody sees half of it. The inner error is one of the archive.
+/// Writes a file atomically, through a temporary name. The inner error is from reading the archive.
 fn write_file<R: Read>(
     directory: &OwnedFd,
     name: &[u8],

@@ -1,12 +1,12 @@
 use bytes::{Bytes, BytesMut};
 use reqwest::Response;
 
-/// The most bytes of a response about whom the cluster trusts. That is enough for 100,000 revoked certificates.
+/// The maximum size of a trust response in bytes: enough for 100,000 revoked certificates.
 pub(crate) const MAX_TRUST_BYTES: usize = 16 << 20;
-/// The most bytes of a refusal.
+/// The maximum size of an error response in bytes.
 pub(crate) const MAX_ERROR_BYTES: usize = 64 << 10;
 
-/// Reads the body of a response up to `max_servers` bytes. A longer one is cut off, and then fails to parse.
+/// Reads a response body up to `max_bytes`. A longer one is truncated, and then fails to parse.
 ///
 /// The other end may be anyone who has got hold of a certificate, so use this for every body that is read as a whole.
 ///
@@ -37,7 +37,7 @@ mod tests {
         let url = format!("http://{}", listener.local_addr().unwrap());
         thread::spawn(move || {
             let (mut connection, _) = listener.accept().unwrap();
-            // A response is only accepted after its question.
+            // A response is only accepted after its request.
             assert!(connection.read(&mut [0; 1024]).unwrap() > 0);
             connection.write_all(b"HTTP/1.1 200 OK\r\n\r\n").unwrap();
             while connection.write_all(&[b' '; 4096]).is_ok() {}

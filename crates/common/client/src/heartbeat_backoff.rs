@@ -5,8 +5,8 @@ use icefield_api::HeartbeatReply;
 
 /// The timing of an agent's heartbeats while servers fail or are overloaded.
 ///
-/// In a small fleet an agent tries again at once, because its lease is short. In a large one the waits grow, and they are random,
-/// so that agents which lost their server together do not come back together.
+/// In a small fleet an agent retries immediately, because its lease is short. In a large one it backs off with jitter, so that agents which
+/// lost their server together do not reconnect together.
 #[derive(Debug, Clone, Default)]
 pub struct HeartbeatBackoff {
     /// The lease of the last response.
@@ -22,11 +22,11 @@ pub struct HeartbeatBackoff {
 impl HeartbeatBackoff {
     /// The shortest and the longest timeout of a response.
     const RESPONSE_TIMEOUT: (Duration, Duration) = (Duration::from_millis(300), Duration::from_secs(8));
-    /// The longest pause, unless the fleet is known to be small.
+    /// The maximum backoff, unless the fleet is known to be small.
     const MAX_BACKOFF: Duration = Duration::from_secs(15);
     /// The timeout while the lease is not known. It allows for a handshake and a registration that both have to queue.
     const INITIAL_TIMEOUT: Duration = Duration::from_secs(3);
-    /// The pause after the first failure.
+    /// The backoff after the first failure.
     const MIN_BACKOFF: Duration = Duration::from_millis(500);
 
     /// Returns true if heartbeats that are `every` apart are those of a small fleet.
@@ -52,8 +52,8 @@ impl HeartbeatBackoff {
         (first * if self.is_small { 1 } else { self.busy + 1 }).clamp(Self::RESPONSE_TIMEOUT.0, Self::RESPONSE_TIMEOUT.1)
     }
 
-    /// Returns true if the agent should leave its server after the timeout of the present attempt. If the lease has time for it,
-    /// each server gets two attempts: in a storm all servers are slow, and new connections only add to their load.
+    /// Returns true if the agent should fail over after the current attempt times out. If the lease allows it, each server gets two
+    /// attempts: under overload all servers are slow, and new connections only add load.
     pub fn should_fail_over(&self) -> bool {
         self.slack < Self::RESPONSE_TIMEOUT.1 * 5 / 2 || self.busy % 2 == 1
     }
@@ -81,7 +81,7 @@ impl HeartbeatBackoff {
         Self::sample_delay(every) * 5
     }
 
-    /// Returns the time for which a request for a plan or for endpoints should wait at least: up to five minutes.
+    /// Returns the minimum long-poll time for node configs and endpoints: up to five minutes.
     pub fn long_poll(every: Duration) -> Duration {
         jitter((every * 15).min(Duration::from_secs(300)))
     }
@@ -105,7 +105,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns the pace after a response with these times, in milliseconds.
+    /// Returns the backoff after a response with these times, in milliseconds.
     fn answered(every: u64, lease: u64) -> HeartbeatBackoff {
         let mut backoff = HeartbeatBackoff::default();
         backoff.answered(&HeartbeatReply {

@@ -93,8 +93,8 @@ impl fmt::Debug for Http {
     }
 }
 
-/// The time after which a silent connection is probed, and the timeout of the probe. Heartbeats come more often, so agents
-/// need no probes while they are answered.
+/// The idle time after which a connection is pinged, and the ping's timeout. Heartbeats are more frequent, so healthy agents never need
+/// pings.
 const KEEP_ALIVE: (Duration, Duration) = (Duration::from_secs(21), Duration::from_secs(5));
 
 /// The reason why creating a client cannot fail.
@@ -119,7 +119,7 @@ fn builder(options: HttpOptions, tls: Option<ClientConfig>) -> reqwest::ClientBu
         .connect_timeout(options.connect)
         .pool_idle_timeout(options.idle)
         .http2_adaptive_window(true)
-        // Without this, requests would still be sent over a connection whose other end is cut off.
+        // Without this, requests would still be sent over a half-open connection.
         .http2_keep_alive_interval(KEEP_ALIVE.0)
         .http2_keep_alive_timeout(KEEP_ALIVE.1)
         .no_proxy()

@@ -8,13 +8,13 @@ use tokio::time::{sleep, timeout};
 
 /// Tries a TCP handshake with `address`, a host and a port, for at most `time_limit`.
 ///
-/// A kernel answers for a process that stands still or has ended. So silence means that the machine is off, or cut off.
+/// The kernel responds even for a process that is stalled or has exited. So a timeout means that the machine is down or partitioned.
 pub async fn reach(address: &str, time_limit: Duration) -> Reach {
     let Ok(Ok(Some(address))) = timeout(time_limit, async { lookup_host(address).await.map(|mut all| all.next()) }).await
     else {
         return Reach::Unknown;
     };
-    // TCP repeats a lost packet only after a second.
+    // TCP retransmits a lost SYN only after a second.
     let second = async {
         sleep(time_limit / 2).await;
         handshake(address).await
@@ -31,7 +31,7 @@ pub async fn reach(address: &str, time_limit: Duration) -> Reach {
 async fn handshake(address: SocketAddr) -> Reach {
     match TcpStream::connect(address).await {
         Ok(stream) => {
-            // A reset leaves no socket waiting on either side. Without it, the sockets only stay for a minute.
+            // A reset avoids TIME_WAIT on both sides. If this fails, the sockets merely linger for a minute.
             let _ = stream.set_zero_linger();
             Reach::Reachable
         }

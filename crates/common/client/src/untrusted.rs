@@ -7,9 +7,8 @@ use tokio::task::JoinSet;
 
 /// Sends a request to a party that may be hostile, such as a node or a team's log sink.
 ///
-/// The connection is served by a thread that does nothing else. HTTP lets a server send things without end that are no
-/// answer, such as `100 Continue`, and the library parses megabytes of them before it lets another task run. On the
-/// caller's thread, that would hold up Raft's messages or an agent's heartbeats.
+/// The connection runs on a dedicated thread. HTTP lets a server send endless informational responses such as `100 Continue`, and the
+/// library parses megabytes of them without yielding. On the caller's thread, that would stall Raft messages or an agent's heartbeats.
 ///
 /// Dropping the future ends the request. Do not use the request's client in any other way, because it reuses connections.
 ///

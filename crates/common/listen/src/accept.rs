@@ -20,8 +20,8 @@ use crate::{ConnectionSlot, Host, Limits, NewClient};
 /// The pause after a connection could not be accepted.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// The number of connections that the kernel completes before they are accepted; at most `net.core.somaxconn`. Beyond it the
-/// kernel stays silent, so that a stalled agent looks like a dead machine, and a busy server's clients time out.
+/// The listen backlog; capped by `net.core.somaxconn`. Beyond it the kernel drops SYNs, so a stalled agent looks like a dead machine, and a
+/// busy server's clients time out.
 const BACKLOG: i32 = 4_096;
 
 /// The data that all connections of a listener share.
@@ -81,7 +81,7 @@ pub async fn serve<H: Host>(
     while connections.join_next().await.is_some() {}
 }
 
-/// Serves a connection on the runtime that polls this future, once its handshake has its turn.
+/// Serves a connection on the runtime that polls this future, once the handshake limiter admits it.
 async fn bulk_connection<H: Host>(
     stream: TcpStream,
     address: IpAddr,
@@ -124,7 +124,7 @@ async fn connection<H: Host>(
     if Handle::current().id() == listening.runtime.id() || host.bulk_runtime(address).is_some() {
         return Box::pin(exchange(stream, http2, service, limits, slot, until, shutdown)).await;
     }
-    // The handshake has shown that the client is not one of the crowd. Dropping the set ends the connection.
+    // The handshake showed that the client does not belong on the bulk runtime. Dropping the set closes the connection.
     let runtime = listening.runtime.clone();
     let mut moved = JoinSet::new();
     let serve = Box::pin(async move {
@@ -136,7 +136,7 @@ async fn connection<H: Host>(
     moved.join_next().await;
 }
 
-/// Has the present runtime watch a socket, in place of the one that has so far.
+/// Moves a socket's registration to the current runtime.
 fn register_here(socket: &mut TcpStream) -> io::Result<()> {
     *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
     Ok(())

@@ -11,7 +11,7 @@ pub(crate) struct ConnectionGroups<K, T> {
     count: usize,
 }
 
-/// The size of a group and the number of its oldest connection. The group with the highest rank gives way first.
+/// The size of a group and the number of its oldest connection. The highest rank is evicted first.
 type Rank = (usize, Reverse<u64>);
 
 fn rank<T>(group: &[(u64, T)]) -> Option<Rank> {

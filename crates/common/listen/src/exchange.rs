@@ -14,10 +14,10 @@ use crate::accept::ended;
 use crate::write_timeout::WriteTimeout;
 use crate::{ConnectionSlot, HttpService, Limits};
 
-/// The time that an unauthenticated client has to finish its open requests after its time for proving its identity is over.
+/// The grace period for an unauthenticated client's open requests after the authentication timeout.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Answers the requests of a connection, whose client must prove its identity by the time `until`.
+/// Serves the requests of a connection, whose client must authenticate by `until`.
 pub(crate) async fn exchange<S, B>(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     http2: bool,

@@ -13,7 +13,7 @@ const HANDSHAKE: u8 = 22;
 /// The response to a client that uses plain HTTP.
 const PLAIN: &str = r#"{"code":"invalid","message":"this server requires TLS; use https:// in its URL"}"#;
 
-/// The way in which connections are secured.
+/// The transport security of a listener.
 #[derive(Clone)]
 pub enum Security {
     /// Connections are not secured.

@@ -4,7 +4,7 @@ use std::time::Duration;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-/// Lets handshakes begin only as fast as their runtime gets through its other work.
+/// Rate-limits TLS handshakes to what their runtime can handle besides its other work.
 ///
 /// Thousands of handshakes at once would all take so long that their clients give up, and none would succeed. A client that is
 /// refused here has cost no cryptography, and tries again later.
@@ -28,7 +28,7 @@ impl HandshakeLimiter {
         Self { permits: Semaphore::const_new(Self::MAX_CONCURRENT), waiting: AtomicUsize::new(0) }
     }
 
-    /// Waits for the turn of a handshake. Returns false if it is refused.
+    /// Waits for a handshake permit. Returns false if the connection is shed.
     pub(crate) async fn wait(&self) -> bool {
         let is_full = self.waiting.fetch_add(1, Ordering::Relaxed) >= Self::MAX_QUEUED;
         let _waiting = Waiting(&self.waiting);

@@ -17,13 +17,13 @@ pub trait Host: Send + Sync + 'static {
 
     /// Creates the service that answers the requests of a connection. With `None`, the connection is closed.
     ///
-    /// If the client's certificate proves its identity, this method should call [`ConnectionSlot::authenticate`]. All other clients must
-    /// prove their identity with a request.
+    /// If the client's certificate authenticates it, this method should call [`ConnectionSlot::authenticate`]. All other clients must
+    /// authenticate with a request.
     fn accept(&self, client: NewClient) -> Option<impl HttpService<Self::Body> + use<Self>>;
 
-    /// Returns another runtime for the connections from `address`, so that a crowd of such clients cannot delay the listener's own.
-    /// Their handshakes take turns, and those that would wait for long are refused. The listener asks again after
-    /// [`Self::accept`]. If the response is `None` then, the connection moves to the listener's own runtime.
+    /// Returns a separate runtime for connections from `address`, so that many such clients cannot delay the listener's own. Their
+    /// handshakes are rate-limited, and shed if they would wait too long. The listener calls this again after [`Self::accept`]; if it then
+    /// returns `None`, the connection moves to the listener's runtime.
     fn bulk_runtime(&self, _address: IpAddr) -> Option<&tokio::runtime::Handle> {
         None
     }

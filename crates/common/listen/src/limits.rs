@@ -34,7 +34,7 @@ pub struct Limits {
 pub struct Http2 {
     /// The largest number of requests in progress.
     pub streams: u32,
-    /// The number of bytes of each request's body that the client may send ahead. With `None`, it adapts to the connection.
+    /// The flow control window of each request body, in bytes. With `None`, it is adaptive.
     pub window: Option<u32>,
     /// The time without a frame after which the client gets a PING.
     pub ping_interval: Duration,
@@ -54,8 +54,7 @@ pub(crate) struct SlotLimits {
 }
 
 impl SlotLimits {
-    /// Divides `connections` between clients with and without a proven identity. There are fewer if the process may not open
-    /// as many files.
+    /// Divides `connections` between authenticated and unauthenticated clients. The total is capped by the open file limit.
     pub(crate) fn new(connections: usize, plain: bool) -> Self {
         let files = getrlimit(Resource::Nofile).current;
         let files = files.map_or(usize::MAX, |files| usize::try_from(files).unwrap_or(usize::MAX));

@@ -7,7 +7,7 @@ use tokio::task::AbortHandle;
 use crate::connection_groups::ConnectionGroups;
 use crate::limits::SlotLimits;
 
-/// The number of connections that each authenticated client keeps in any case when all slots for such clients are taken.
+/// The number of connections that each authenticated client is guaranteed to keep when the pool is full.
 const FAIR_SHARE: usize = 32;
 
 /// The pool of open connections.
@@ -137,8 +137,7 @@ impl ConnectionSlot {
         self.owner.get().is_some()
     }
 
-    /// Counts the connection for `owner` from now on, because its client has proven to be that. With `None`, the connection
-    /// is never closed for the sake of others; this is for servers of the cluster, for example.
+    /// Marks the connection as authenticated by `owner`. With `None`, it is never evicted; this is for the cluster's servers, for example.
     ///
     /// # Errors
     /// Fails if all slots for authenticated clients are taken, and no client has so many connections that it must lose one.

@@ -1,4 +1,4 @@
-//! Tests how a listener treats clients with and without a proven identity, over real connections.
+//! Tests how a listener treats authenticated and unauthenticated clients, over real connections.
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
@@ -133,7 +133,7 @@ async fn idle_unauthenticated_clients_lock_nobody_out() {
     }
     let mut newcomer = listening.connect().await;
     assert_eq!(ask(&mut newcomer, "/known").await, "HTTP/1.1 200 OK");
-    // The oldest has given way.
+    // The oldest was evicted.
     closed(idle.remove(0)).await;
     for stream in [&mut known, &mut newcomer] {
         assert_eq!(ask(stream, "/").await, "HTTP/1.1 200 OK", "it was proven");

@@ -7,7 +7,7 @@ use icefield_spec::MetricsEndpoint;
 
 use crate::text::{MetricKind, Reading};
 
-/// The beginnings of the names of metrics about a runtime or a machine. They would crowd out those about the service's work.
+/// The prefixes of runtime and machine metrics. They would crowd out the application's own.
 const GENERIC: [&str; 9] =
     ["process_", "go_", "python_", "nodejs_", "jvm_", "dotnet_", "promhttp_", "node_", "target_"];
 /// The longest name of a metric that is kept.
@@ -65,7 +65,7 @@ impl Totals {
         *self == Self::default()
     }
 
-    /// Returns what has happened in the `seconds` since the scrape `before`. Counters that have fallen have begun again at zero.
+    /// Returns the deltas over the `seconds` since the scrape `before`. A counter that decreased was reset.
     pub fn since(&self, before: &Self, seconds: f64) -> ServiceSample {
         let nothing = Self::default();
         let counted = if self.requests < before.requests { &nothing } else { before };
@@ -129,8 +129,7 @@ pub fn within(sample: &ServiceSample, seconds: f64) -> f64 {
     sample.buckets.iter().rev().find(|(bound, _)| *bound <= seconds).map_or(0.0, |(_, count)| *count)
 }
 
-/// Returns the time within which the share `quantile` of the successful requests was answered, in seconds. It is interpolated
-/// within its bucket, as Prometheus does.
+/// Returns a latency quantile of the successful requests, in seconds. It is interpolated within its bucket, as in Prometheus.
 pub fn quantile(sample: &ServiceSample, quantile: f64) -> Option<f64> {
     let rank = Some((sample.requests - sample.errors) * quantile).filter(|rank| *rank > 0.0)?;
     let mut below = (0.0, 0.0);

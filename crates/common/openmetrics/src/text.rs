@@ -1,4 +1,4 @@
-//! Reads metrics in the text format of Prometheus and in OpenMetrics, piece by piece.
+//! A streaming parser for the Prometheus text format and OpenMetrics.
 //!
 //! The libraries for this keep a whole response in memory, and a service may send any amount. This reader keeps one line.
 
@@ -7,7 +7,7 @@ use std::borrow::Cow;
 /// The type of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MetricKind {
-    /// A number that only rises, until its process restarts.
+    /// A value that only increases until its process restarts.
     Counter,
     /// Counts of observations in cumulative buckets.
     Histogram,
@@ -17,7 +17,7 @@ pub enum MetricKind {
     Gauge,
 }
 
-/// One line with a value.
+/// One sample line.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Reading<'a> {
     /// The whole name: `http_request_duration_seconds_bucket`.
@@ -44,7 +44,7 @@ impl Reading<'_> {
     }
 }
 
-/// The reason why a text is not read to its end.
+/// An error from parsing a scrape.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum TextError {
     /// A line, counted from 1, is neither a comment nor a value.
@@ -55,7 +55,7 @@ pub enum TextError {
     TooManySeries(usize),
 }
 
-/// A reader of one text.
+/// A parser for one scrape.
 #[derive(Debug)]
 pub struct TextReader {
     /// The line that is not complete yet.
@@ -80,7 +80,7 @@ impl TextReader {
         Self { line: Vec::new(), lines: 0, series: 0, max_series, family: (String::new(), MetricKind::Gauge) }
     }
 
-    /// Reads the next piece, and calls `visit` for each value in a line that is now complete.
+    /// Parses the next chunk, and calls `visit` for each completed sample line.
     ///
     /// # Errors
     /// The text is malformed, or has too many series.
@@ -97,7 +97,7 @@ impl TextReader {
         Ok(())
     }
 
-    /// Reads the last line, which need not have its end.
+    /// Parses the last line, which may lack its newline.
     ///
     /// # Errors
     /// The same as for [`Self::feed`].

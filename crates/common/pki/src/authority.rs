@@ -35,9 +35,9 @@ struct Record {
 impl CertificateAuthority {
     /// The validity of a CA: ten years.
     pub const LIFETIME: Duration = Duration::from_secs(3652 * 24 * 3600);
-    /// The time by which a certificate starts before its issue, so that clocks may differ by that much. A hardware clock in local
-    /// time is up to 14 hours ahead. A machine that joined with it could not get an earlier certificate once the clock is corrected,
-    /// because certificates are revoked by their start.
+    /// The time by which certificates are backdated, to tolerate clock skew. A hardware clock in local time is up to 14 hours ahead. A
+    /// machine that joined with it could not get an earlier certificate once the clock is corrected, because certificates are revoked by
+    /// their start time.
     pub const BACKDATE: Duration = Duration::from_secs(24 * 3600);
 
     /// Creates a CA for `cluster`, valid for [`LIFETIME`](Self::LIFETIME) from `now`.

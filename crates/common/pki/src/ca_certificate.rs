@@ -9,7 +9,7 @@ use x509_parser::prelude::FromDer;
 
 use crate::{Fingerprint, PkiError};
 
-/// The public part of an [`CertificateAuthority`](crate::Authority): its self-signed certificate. It is serialised as PEM text.
+/// The public part of a [`CertificateAuthority`](crate::CertificateAuthority): its self-signed certificate, serialised as PEM.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct CaCertificate {

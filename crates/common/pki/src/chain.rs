@@ -9,7 +9,7 @@ use x509_parser::time::ASN1Time;
 
 use crate::{Fingerprint, Identity, KeyPin, PkiError};
 
-/// A certificate, followed by that of the CA that issued it. It is serialised as PEM text.
+/// A leaf certificate, followed by its issuing CA's. It is serialised as PEM.
 ///
 /// The CA's certificate is sent in each handshake, so that a machine that knows only its [`Fingerprint`] can verify the first one.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,7 +69,7 @@ impl Chain {
         crate::pem::write(&self.certificates)
     }
 
-    /// Returns the certificates, the holder's first.
+    /// Returns the certificates, leaf first.
     pub fn certificates(&self) -> &[CertificateDer<'static>] {
         &self.certificates
     }

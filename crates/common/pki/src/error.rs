@@ -6,15 +6,15 @@ pub enum PkiError {
     /// The system's source of random numbers failed.
     #[error("cannot generate a secret: the system random number generator failed")]
     NoRandomness,
-    /// A text is not in the expected form.
+    /// The input is malformed.
     #[error("cannot parse {what}: {reason}")]
     Unreadable {
-        /// The name of what it should be.
+        /// The expected kind of object.
         what: &'static str,
-        /// The problem of the text.
+        /// The parse error.
         reason: String,
     },
-    /// A private key and a certificate do not belong together.
+    /// The private key does not match the certificate.
     #[error("the private key does not match the certificate")]
     ForeignKey,
     /// A signing request is not acceptable.

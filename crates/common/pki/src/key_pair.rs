@@ -38,8 +38,7 @@ impl KeyPair {
         crate::pem::encode("PRIVATE KEY", self.0.serialized_der())
     }
 
-    /// Creates a request for a certificate for this key. It proves that the requester has the key, and names no
-    /// identity: the CA decides that.
+    /// Creates a CSR for this key. It proves possession of the key, and names no identity: the CA assigns that.
     ///
     /// # Errors
     /// [`PkiError::Unwritable`], if signing fails.

@@ -1,4 +1,4 @@
-//! Identities in a cluster: certificates, TLS configurations and tokens.
+//! The cluster's PKI: certificates, mTLS configurations and tokens.
 //!
 //! A cluster has an [`CertificateAuthority`]. It issues each server and each node a certificate that names its [`Identity`]. All
 //! of them trust the [`Bundle`] of the cluster's CAs: one, or two while one replaces the other.

@@ -7,7 +7,7 @@ use crate::PkiError;
 
 /// A certificate signing request (PKCS #10), as PEM text: a public key, signed with its private one.
 ///
-/// It comes from an unknown machine, so it is only a text until a CA checks it.
+/// It comes from an unauthenticated machine, so it stays an opaque string until a CA validates it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct SigningRequest(String);
@@ -16,7 +16,7 @@ impl SigningRequest {
     /// The longest accepted request, in bytes. Ours have about 350, and those of other programs little more.
     const MAX_LEN: usize = 8 * 1024;
 
-    /// Takes over a text as a request, without checking it. The CA does that.
+    /// Wraps PEM text without validating it. The CA does that.
     pub fn from_pem(text: impl Into<String>) -> Self {
         Self(text.into())
     }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::Identity;
 
-/// A list of certificates that are refused although they have not expired.
+/// The cluster's certificate revocation list.
 ///
 /// For each identity it holds a time: certificates of that identity that start then or
 /// earlier are revoked. One entry covers every certificate that a removed machine was ever issued, and a machine that joins

@@ -1,4 +1,4 @@
-//! The certificates of services, which the proxies of the mesh show each other.
+//! The service certificates that mesh proxies use for mTLS.
 //!
 //! Each is an X.509-SVID of SPIFFE. It names no [`crate::Identity`], so no server or agent takes it for one of a machine.
 
@@ -47,7 +47,7 @@ impl CertificateAuthority {
 }
 
 impl ServiceCredential {
-    /// The life of a certificate. The mesh outlasts a loss of the servers by at least half of it.
+    /// The TTL of a certificate. The mesh survives a control plane outage of at least half of it.
     pub const VALIDITY: Duration = Duration::from_secs(24 * 3_600);
 
     /// Reads a certificate and its key.
@@ -103,7 +103,7 @@ impl std::fmt::Debug for ServiceCredential {
     }
 }
 
-/// Returns the name that a caller asks for to reach a port of `service`. Only that service's certificates are valid for it.
+/// Returns the SNI name for a port of `service`. Only that service's certificates are valid for it.
 pub fn port_name(service: &ServiceName, port: u16) -> Option<ServerName<'static>> {
     format!("p{port}.{}.{DOMAIN}", service.file_name()).try_into().ok()
 }

@@ -23,7 +23,7 @@ pub struct SiteCertificate {
     pub not_after: Timestamp,
 }
 
-/// The reason why a text cannot serve as a certificate. It has nothing of the text, which may hold a key.
+/// An error from loading a site certificate. It never quotes the input, which may contain a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum SiteCertificateError {
     /// The text has no certificate.
@@ -35,10 +35,10 @@ pub enum SiteCertificateError {
     /// The key and the certificate do not match.
     #[error("the private key does not match the first certificate")]
     OtherKey,
-    /// Its validity has ended.
+    /// The certificate has expired.
     #[error("it has expired")]
     Expired,
-    /// Its validity has not begun.
+    /// The certificate is not valid yet.
     #[error("it is not valid yet")]
     NotYetValid,
 }

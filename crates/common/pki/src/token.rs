@@ -35,7 +35,7 @@ pub struct Token<K> {
 
 /// The purpose of a token: [`Join`] or [`User`].
 pub trait TokenKind: private::Sealed {
-    /// The word in the token's text.
+    /// The kind's label in the encoded token.
     const PREFIX: &'static str;
     /// The context for deriving the hashes of secrets, so that tokens of different kinds have different hashes.
     const HASH_CONTEXT: &'static str;
@@ -64,13 +64,13 @@ impl TokenKind for User {
     const HASH_CONTEXT: &'static str = "icefield 2026 user token secret";
 }
 
-/// The reason why a text is not a token of the wanted kind. It contains no part of the text.
+/// An error from parsing a token. It never quotes the input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidToken {
     /// The text does not start like a token.
     #[error("invalid token: must start with icefield-{wanted}.")]
     Foreign {
-        /// The kind that is wanted.
+        /// The expected kind.
         wanted: &'static str,
     },
     /// The text is a token of another kind.
@@ -78,7 +78,7 @@ pub enum InvalidToken {
     WrongKind {
         /// The kind of the token.
         found: &'static str,
-        /// The kind that is wanted.
+        /// The expected kind.
         wanted: &'static str,
     },
     /// A part of the token is missing or wrong.

@@ -21,7 +21,7 @@ pub enum WorkerError {
     /// The response exceeds its size limit.
     #[error("output limit exceeded")]
     TooLong,
-    /// The worker was killed from outside, perhaps by the kernel because of a lack of memory.
+    /// The worker was killed externally, perhaps by the OOM killer.
     #[error("the worker process was killed")]
     Killed,
     /// The worker ended in a way that no input should cause.
@@ -35,7 +35,7 @@ pub enum WorkerError {
 }
 
 impl WorkerError {
-    /// Explains why a process ended that wrote `stderr` to its standard error. Returns `None` if it succeeded.
+    /// Classifies a process's exit from its status and `stderr`. Returns `None` if it succeeded.
     pub(crate) fn of(status: ExitStatus, stderr: &str) -> Option<Self> {
         if status.success() {
             return None;

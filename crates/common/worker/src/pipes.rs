@@ -32,8 +32,8 @@ impl Pipes {
         Ok(Self { input, output, errors, answer: Vec::new(), stderr: Vec::new() })
     }
 
-    /// Writes the questions and reads the responses until the worker has closed its output or has written more than
-    /// `max` bytes. Returns false if the worker was still busy at `deadline`.
+    /// Writes the requests and reads the responses until the worker closes stdout or exceeds `max` bytes. Returns false if it was still
+    /// busy at `deadline`.
     pub(crate) fn exchange<Q: Serialize>(
         &mut self,
         mut requests: impl Iterator<Item = Q>,
@@ -66,7 +66,7 @@ impl Pipes {
                 match input.write(&request[written..]) {
                     Ok(bytes) => written += bytes,
                     Err(error) if is_transient(&error) => {}
-                    // A worker that ends early does not read all questions. The responses that it has given until then still count.
+                    // A worker that exits early does not read all requests. Its responses so far still count.
                     Err(_) => self.input = None,
                 }
             }

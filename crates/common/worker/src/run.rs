@@ -16,8 +16,8 @@ const OVERHEAD: u64 = 128 << 20;
 pub struct Limits {
     /// The memory in bytes, in addition to what the program itself needs.
     pub memory: u64,
-    /// The longest time from the first question to the last response. It also limits the worker's CPU time, rounded
-    /// down to whole seconds, so that a worker ends even if nobody waits for it any more.
+    /// The timeout from the first request to the last response. It also limits CPU time, rounded down to whole seconds, so that an orphaned
+    /// worker still terminates.
     pub time: Duration,
     /// The size of all responses together, in bytes.
     pub answer: usize,
@@ -92,7 +92,7 @@ fn exchange<Q: Serialize>(
     } else if output.len() > limits.answer {
         Err(WorkerError::TooLong)
     } else {
-        // The worker has closed its output, so it is about to end.
+        // The worker has closed stdout, so it is about to exit.
         let status = child.wait()?;
         WorkerError::of(status, &String::from_utf8_lossy(&stderr)).map_or(Ok(()), Err)
     };

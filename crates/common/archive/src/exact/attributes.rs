@@ -10,7 +10,7 @@ use rustix::io::Errno;
 /// The beginning of the key of a record with an attribute. GNU tar, libarchive and others know it.
 pub(super) const KEY: &str = "SCHILY.xattr.";
 
-/// Returns the attributes of a file that are copied. Others could grant rights to whoever can run the file.
+/// Returns the extended attributes that are safe to copy. Others could grant privileges to whoever runs the file.
 pub(super) fn read(path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
     let names = match sized(|buffer| listxattr(path, buffer)) {
         Err(Errno::NOTSUP) => return Ok(Vec::new()),
@@ -28,7 +28,7 @@ pub(super) fn read(path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
     Ok(attributes)
 }
 
-/// Sets an attribute of a file, if it is one that is copied. A file system may know none.
+/// Sets an extended attribute, if it is safe to copy. The file system may not support any.
 pub(super) fn write(path: &Path, name: &[u8], value: &[u8]) -> io::Result<()> {
     let Some(name) = std::str::from_utf8(name).ok().filter(|name| is_copied(name)) else { return Ok(()) };
     let Ok(name) = CString::new(name) else { return Ok(()) };

@@ -61,7 +61,7 @@ pub(super) struct ChecksumReader<R> {
     state: Rc<RefCell<ReadState>>,
 }
 
-/// The state of a [`ChecksumReader`], for the one who reads the entries.
+/// The state of a [`ChecksumReader`], shared with the code that reads the entries.
 #[derive(Default)]
 pub(super) struct ReadState {
     hasher: Hasher,

@@ -30,13 +30,13 @@ pub struct UnpackedExactly {
 /// The reason why an exact copy could not be unpacked.
 #[derive(Debug, thiserror::Error)]
 pub enum ExactUnpackError {
-    /// The archive cannot be read, breaks off, or is damaged.
+    /// The archive is unreadable, truncated or corrupt.
     #[error("the archive is corrupt or truncated: {0}")]
     Read(io::Error),
-    /// The archive differs from what was packed.
+    /// The checksum does not match.
     #[error("the archive is corrupt: checksum mismatch")]
     Checksum,
-    /// The archive has something that does not belong there.
+    /// The archive has an entry outside the expected directories.
     #[error("unexpected path {path:?} in the archive{}", directories(.expected))]
     Unexpected {
         /// The path in the archive.
@@ -57,8 +57,7 @@ pub enum ExactUnpackError {
 /// Unpacks an exact copy into the directory `to`, which must be empty and open to nobody else. If `names` are given, the archive may have
 /// only directories with these names.
 ///
-/// Only root can set owners. Programs do not get the right to run as their owner (setuid), and devices are left out, because the
-/// archive may come from anybody.
+/// Only root can set owners. The archive is untrusted, so setuid bits are dropped and devices are skipped.
 ///
 /// # Errors
 /// The archive is damaged, incomplete or hostile, or a file cannot be written. What is in `to` then is of no use.
@@ -156,7 +155,7 @@ impl Unpacker<'_> {
         if !entry.unpack_in(self.to)? {
             return Err(io::Error::other("the path escapes the destination"));
         }
-        // A further link changes nothing about its file.
+        // An additional hard link does not change its file's metadata.
         if kind == EntryType::Link {
             return Ok(0);
         }
@@ -237,7 +236,7 @@ fn set_owner(entry: &Entry<'_, impl Read>, target: &Path) -> io::Result<()> {
     lchown(target, Some(id(entry.header().uid()?)?), Some(id(entry.header().gid()?)?))
 }
 
-/// Returns the time of an entry's last change.
+/// Returns an entry's modification time.
 fn changed(entry: &Entry<'_, impl Read>, records: &Records) -> io::Result<Timespec> {
     let exact = records.iter().find(|(key, _)| key == b"mtime").and_then(|(_, value)| {
         let (seconds, rest) = std::str::from_utf8(value).ok()?.split_once('.')?;

@@ -47,7 +47,7 @@ impl Client {
         self.send_json(self.prepare(Apply, [], request)?.placing(&request.spec)).await
     }
 
-    /// Asks for a better layout.
+    /// Requests a rebalance proposal.
     pub async fn rebalance(&self, request: &RebalanceRequest) -> Result<RebalanceProposal, ClientError> {
         self.call(ProposeRebalance, [], request).await
     }
@@ -97,7 +97,7 @@ impl Client {
         self.call(AddNote, [], &NoteRequest { text: text.to_owned() }).await
     }
 
-    /// Returns the reasons why each replica of `service` is where it is.
+    /// Explains the placement of each replica of `service`.
     pub async fn explain(&self, service: &ServiceName) -> Result<ServiceExplanation, ClientError> {
         self.call(ExplainService, [service], &()).await
     }
@@ -132,7 +132,7 @@ impl Client {
         self.call(ListVolumes, [], &()).await
     }
 
-    /// Gives up the data of a replica or job, which gets empty volumes.
+    /// Releases the volumes of a replica or job, which gets empty ones.
     pub async fn release_volumes(&self, owner: &VolumeOwner) -> Result<Volumes, ClientError> {
         self.call(ReleaseVolumes, [], &VolumeRelease { owner: owner.clone() }).await
     }
@@ -223,7 +223,7 @@ impl Client {
         self.call(MoveServer, [&server], to).await
     }
 
-    /// Removes a server; with `force` even if too few of the remaining ones answer.
+    /// Removes a server; with `force` even if that loses the quorum.
     pub async fn remove_server(&self, server: &str, force: bool) -> Result<Servers, ClientError> {
         self.send_json(self.prepare(RemoveServer, [&server], &())?.query("force", force)).await
     }
@@ -261,8 +261,7 @@ impl Client {
         self.call(SendHeartbeat, [node], heartbeat).await
     }
 
-    /// Confirms that an agent's last report is still true. This has no timeout, because the agent's lease decides how long it
-    /// can wait.
+    /// Sends a keepalive. This has no timeout, because the agent's lease determines how long it can wait.
     pub async fn alive(&self, node: &Name, alive: &Alive) -> Result<HeartbeatReply, ClientError> {
         self.send_json(self.prepare(SendKeepalive, [node], alive)?.timeout(None)).await
     }

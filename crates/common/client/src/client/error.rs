@@ -1,6 +1,6 @@
 use icefield_api::{ErrorBody, ErrorCode};
 
-/// The reason why a request got no usable answer.
+/// An error from an API request.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
     /// No server could be reached.
@@ -28,7 +28,7 @@ pub enum ClientError {
     },
 }
 
-/// Returns true if a request has failed because nothing listens at the server's address, or there is no way to it.
+/// Returns true if a request failed because nothing listens at the server's address, or there is no route to it.
 pub(super) fn is_absent(error: &reqwest::Error) -> bool {
     use std::io::ErrorKind::{ConnectionRefused, HostUnreachable, NetworkUnreachable};
     let causes = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
@@ -37,7 +37,7 @@ pub(super) fn is_absent(error: &reqwest::Error) -> bool {
 }
 
 impl ClientError {
-    /// Returns true if the cause may be that the servers have too much to do.
+    /// Returns true if the servers may be overloaded.
     pub fn is_busy(&self) -> bool {
         match self {
             Self::Unreachable { source, .. } => !is_absent(source),

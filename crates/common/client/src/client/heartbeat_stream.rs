@@ -1,4 +1,4 @@
-//! Heartbeats as lines in one lasting request. That saves agent and server the head of a request for each.
+//! Heartbeats as lines in one long-lived request, which saves the HTTP overhead of each.
 
 use std::time::{Duration, Instant};
 
@@ -10,8 +10,7 @@ use tokio::io::{AsyncWriteExt, DuplexStream};
 
 use super::{Client, ClientError};
 
-/// Sends the confirmations of one agent's reports: in a stream to the client's preferred server where that works, and else as
-/// requests of their own.
+/// Sends an agent's keepalives: in a stream to the client's preferred server if possible, otherwise as individual requests.
 #[derive(Debug, Default)]
 pub struct HeartbeatStream {
     open: Option<OpenStream>,
@@ -30,7 +29,7 @@ struct OpenStream {
 }
 
 impl HeartbeatStream {
-    /// The time after the end of a stream in which no other is opened.
+    /// The delay before a closed stream is reopened.
     const REOPEN_DELAY: Duration = Duration::from_secs(5);
 
     /// Does the same as [`Client::alive`]. If the future is dropped, the stream ends, so no response is taken for that of a later heartbeat.

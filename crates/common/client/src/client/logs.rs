@@ -14,7 +14,7 @@ use super::{Client, ClientError};
 pub struct LogRequest {
     /// The number of last lines; `None` for all.
     pub tail: Option<u32>,
-    /// True if new lines are wanted as soon as they are written.
+    /// True to keep streaming new lines.
     pub follow: bool,
     /// The time of the first line.
     pub since: Option<Timestamp>,
@@ -31,7 +31,7 @@ pub struct LogRequest {
 pub struct LogLine {
     /// The time at which it was written, if that is known.
     pub at: Option<Timestamp>,
-    /// The line without its end.
+    /// The line without its newline.
     pub text: Vec<u8>,
 }
 

@@ -1,9 +1,8 @@
 //! The HTTP client of a cluster, for commands, agents and servers.
 //!
-//! It sends each request to one server after the other until one answers (`sending`). A request that changes something
-//! has an idempotency key, so the cluster carries it out once, however often the client sends it. [`Client::call`] carries
-//! out any operation of [`icefield_api::operations`]. Most also have a method in `calls`, `logs`, `secret`, `trust`,
-//! `packages` or `closure_peers`.
+//! It tries the servers in turn until one responds (`sending`). A write has an idempotency key, so retrying it is safe. [`Client::call`]
+//! executes any operation of [`icefield_api::operations`]. Most also have a method in `calls`, `logs`, `secret`, `trust`, `packages` or
+//! `closure_peers`.
 
 mod calls;
 mod closure_peers;
@@ -36,7 +35,7 @@ pub use self::session::{Session, SessionError};
 pub use self::telemetry::{MetricsOf, TracedGeneration};
 use crate::{Http, HttpOptions, Keyring};
 
-/// A client of a cluster, which sends each request to any server that answers.
+/// An API client that fails over between a cluster's servers.
 ///
 /// Clones are cheap and share their connections.
 #[derive(Debug, Clone)]
@@ -58,11 +57,11 @@ pub struct Client {
     discovers_servers: bool,
     /// The index of the server that answered last. The next request goes there first.
     preferred: Arc<AtomicUsize>,
-    /// True if the client keeps to its server, even if that is not the leader.
+    /// True if the client sticks to its server, even if that is not the leader.
     is_pinned: bool,
-    /// True if answers to reading requests may be out of date.
+    /// True if stale reads are allowed.
     stale: bool,
-    /// The time for which a request is repeated while servers are reachable but none answers it.
+    /// The time for which a request is retried while servers are reachable but none serves it.
     retry_for: Duration,
     /// Called with the time when the token expires, if that is soon.
     token_expiry: Option<fn(Timestamp)>,
@@ -71,8 +70,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// The timeout of a response, beyond the time that it was asked to wait. Also the default time for which an
-    /// unanswered request is repeated.
+    /// The response timeout, in addition to any long-poll wait. Also the default retry window.
     const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
     /// The timeout of a large response.
     const LONG_TIMEOUT: Duration = Duration::from_secs(600);
@@ -136,18 +134,17 @@ impl Client {
         Self { preferred: Arc::new(first.into()), ..self }
     }
 
-    /// Keeps to the server that answers, and does not move to the leader. So agents spread over all servers.
+    /// Sticks to the responding server instead of moving to the leader, so that agents spread over all servers.
     pub fn staying(self) -> Self {
         Self { is_pinned: true, ..self }
     }
 
-    /// Accepts answers to reading requests that a server gives from its own state. They may be out of date, but come
-    /// even if most servers are down.
+    /// Allows stale reads, which a server serves from its local state. They work even without a quorum.
     pub fn stale(self, stale: bool) -> Self {
         Self { stale, ..self }
     }
 
-    /// Sets the time for which an unanswered request is repeated; 10 seconds by default.
+    /// Sets the retry window; 10 seconds by default.
     pub fn retry_for(self, time: Duration) -> Self {
         Self { retry_for: time, ..self }
     }

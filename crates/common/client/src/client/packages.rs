@@ -6,8 +6,8 @@ use super::{Client, ClientError};
 
 /// Requests about packages.
 impl Client {
-    /// Sends the part of the package `name` that begins at byte `at` of `size`, with at most [`FilePart::MAX_BYTES`] bytes. The response
-    /// says where the next part begins. An empty part asks for that.
+    /// Uploads the chunk of package `name` at offset `at` of `size`, with at most [`FilePart::MAX_BYTES`] bytes. The response has the next
+    /// offset; an empty chunk only queries it.
     pub async fn send_package(
         &self,
         name: &str,

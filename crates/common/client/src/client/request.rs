@@ -25,7 +25,7 @@ pub(super) struct Call<O> {
     operation: PhantomData<O>,
 }
 
-/// One request of a client, however often it is sent.
+/// One logical request, across all its retries.
 #[derive(Debug)]
 pub(super) struct Request {
     operation: &'static Operation,
@@ -102,8 +102,8 @@ impl<O> Call<O> {
         self
     }
 
-    /// Sets the timeout for a response for which the leader places the replicas of `spec`: five minutes for a million. A server that
-    /// stands still must not hold up a small spec for so long.
+    /// Scales the timeout with the replicas that the leader must place for `spec`: five minutes for a million. A stalled server must not
+    /// block a small spec for that long.
     pub(super) fn placing(self, spec: &icefield_spec::Spec) -> Self {
         let work = Duration::from_micros(spec.replica_count().saturating_mul(300)).min(self.request.operation.work);
         self.timeout(Some(Client::RESPONSE_TIMEOUT + work))
@@ -136,8 +136,8 @@ impl<O> Call<O> {
 }
 
 impl Request {
-    /// Returns true if the request is sent again when no server has answered it. The next heartbeat replaces the last
-    /// one, so that each is sent at most once to each server.
+    /// Returns true if the request is retried when no server has responded. Heartbeats are not: the next one supersedes the last, so each
+    /// is sent at most once per server.
     pub(super) fn may_retry(&self) -> bool {
         self.operation.kind != RequestKind::Heartbeat
     }

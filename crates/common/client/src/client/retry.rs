@@ -1,6 +1,6 @@
 use std::time::{Duration, Instant};
 
-/// The pauses before an unanswered request is sent again. They grow until the time for retries is over.
+/// Exponential backoff with jitter, up to a deadline.
 #[derive(Debug)]
 pub(super) struct Retry {
     until: Instant,
@@ -8,21 +8,21 @@ pub(super) struct Retry {
 }
 
 impl Retry {
-    /// The first pause.
+    /// The initial backoff.
     const MIN_BACKOFF: Duration = Duration::from_millis(50);
-    /// The longest pause, unless a server asks for a longer one.
+    /// The maximum backoff, unless a server's `Retry-After` is longer.
     const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
-    /// Creates the pauses of a request that may be sent again until `until`.
+    /// Creates the backoff for a request that may be retried until `until`.
     pub(super) fn new(until: Instant) -> Self {
         Self { until, pause: Self::MIN_BACKOFF }
     }
 
-    /// Returns the pause before the next attempt, or `None` if the time for retries is over. `asked` is the pause that
-    /// a server asked for. `random`, from 0 to 1, keeps many clients from coming back at the same time.
+    /// Returns the delay before the next attempt, or `None` after the deadline. `asked` is the server's `Retry-After`. `random`, from 0 to
+    /// 1, is the jitter against a thundering herd.
     pub(super) fn pause(&mut self, now: Instant, asked: Option<Duration>, random: f64) -> Option<Duration> {
         let pause = match asked {
-            // The pause is never shorter than the server asked for.
+            // Never retry earlier than `Retry-After`.
             Some(asked) => asked.mul_f64(1.0 + random / 2.0),
             None => self.pause.mul_f64(0.5 + random / 2.0),
         };

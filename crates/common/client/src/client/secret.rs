@@ -16,7 +16,7 @@ impl Client {
         self.call(SetSecret, [], request).await
     }
 
-    /// Returns the login for a registry that a secret contains.
+    /// Returns a registry's credentials from a pull secret.
     pub async fn registry_login(&self, request: &RegistryLoginRequest) -> Result<RegistryLogin, ClientError> {
         self.call(GetRegistryLogin, [], request).await
     }
@@ -37,7 +37,7 @@ impl Client {
         self.send_json(call.query("force", force).query_if("namespace", namespace)).await
     }
 
-    /// Returns the secrets that the plan of `node` names. Only the node's agent may ask.
+    /// Returns the secrets that the config of `node` references. Restricted to the node's agent.
     pub async fn node_secrets(&self, node: &Name) -> Result<NodeSecrets, ClientError> {
         self.call(GetNodeSecrets, [node], &()).await
     }

@@ -1,4 +1,4 @@
-//! Sending of requests: to one server after the other, with retries, until one answers.
+//! Sends requests, with failover between servers and retries.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::atomic::Ordering;
@@ -31,7 +31,7 @@ impl Client {
         self.send_json(self.prepare(operation, path, body)?).await
     }
 
-    /// Creates a call. If this client accepts outdated responses, the call does too, unless the operation has none.
+    /// Creates a call. It allows a stale read if both this client and the operation do.
     pub(super) fn prepare<O, const N: usize>(
         &self,
         operation: O,
@@ -46,7 +46,7 @@ impl Client {
         Ok(if stale { call.query("stale", true) } else { call })
     }
 
-    /// Sends the request of a call until it is answered or its time for retries is over, and reads the response.
+    /// Sends a call with retries, and parses the response.
     pub(super) async fn send_json<O>(&self, call: Call<O>) -> Result<O::Response, ClientError>
     where
         O: TypedOperation<Response: DeserializeOwned>,
@@ -55,8 +55,7 @@ impl Client {
         serde_json::from_slice(&body).map_err(|error| ClientError::InvalidResponse { server, reason: error.to_string() })
     }
 
-    /// Sends a request until it is answered or its time for retries is over. Returns the response as `read` reads it, and the
-    /// server that gave it.
+    /// Sends a request with retries. Returns the response as parsed by `read`, and the server that sent it.
     pub(super) async fn repeat<T, F>(
         &self,
         request: &Request,
@@ -79,7 +78,7 @@ impl Client {
         }
     }
 
-    /// Sends another program's request to the first server that can be reached, and returns its response, whatever that is.
+    /// Proxies a request to the first reachable server, and returns its response unchanged.
     ///
     /// # Errors
     /// No server answers.
@@ -237,13 +236,13 @@ pub(super) struct FailedAttempt {
 
 /// The decision about sending a request again.
 enum RetryPolicy {
-    /// Do not repeat it: it was answered, or no server was reachable.
+    /// Do not retry: the response is final, or no server was reachable.
     Never,
-    /// Repeat it after a pause; of this length, if a server asked for one.
+    /// Retry after a backoff, or after the server's `Retry-After` if given.
     After(Option<Duration>),
 }
 
-/// Returns the pause that an overloaded server asks for; one second if it names none.
+/// Returns an overloaded server's `Retry-After`; one second by default.
 fn retry_after(response: &Response) -> Duration {
     let seconds = response.headers().get(RETRY_AFTER).and_then(|value| value.to_str().ok()?.parse().ok());
     Duration::from_secs(seconds.unwrap_or(1))

@@ -18,14 +18,14 @@ use super::{Client, ClientError};
 
 /// A session with a running replica: a connection to the agent of its node, through a server.
 ///
-/// The session ends when this value is dropped, and then the agent ends its command.
+/// Dropping this value closes the session, and the agent then terminates its command.
 #[derive(Debug)]
 pub struct Session {
     requests: SendRequest<Body>,
     connection: JoinHandle<()>,
 }
 
-/// The reason why a session could not go on.
+/// An error in an open session.
 #[derive(Debug, thiserror::Error)]
 pub enum SessionError {
     /// The connection was lost, or a server has closed it.
@@ -55,9 +55,9 @@ impl Client {
 }
 
 impl Session {
-    /// The time without any traffic after which the agent is asked for a sign of life, and the time that it has to answer.
+    /// The idle time after which the agent is pinged, and the ping's timeout.
     const PING_INTERVAL: (Duration, Duration) = (Duration::from_secs(10), Duration::from_secs(20));
-    /// The bytes of each stream that may be on their way.
+    /// The flow control window of each stream, in bytes.
     const WINDOW: u32 = 1 << 20;
     /// The bytes of a forwarded connection that may wait to be sent.
     const BUFFER: usize = 64 << 10;
@@ -103,7 +103,7 @@ impl Session {
         self.ask("POST", &format!("size?columns={columns}&rows={rows}"), Body::default()).await.map(drop)
     }
 
-    /// Waits for the end of the session's command.
+    /// Waits for the session's command to exit.
     pub async fn end(&self) -> Result<SessionEnd, SessionError> {
         let body = read_short(self.ask("GET", "end", Body::default()).await?).await?;
         serde_json::from_slice(&body)
@@ -138,7 +138,7 @@ impl Drop for Session {
     }
 }
 
-/// Reads a short answer. The agent may be anyone who has taken over the node, so a longer one is cut off.
+/// Reads a short response. The node may be compromised, so a longer one is truncated.
 async fn read_short(body: Incoming) -> Result<Vec<u8>, SessionError> {
     const MAX_RESPONSE_BYTES: usize = 16 << 10;
     let mut chunks = body.into_data_stream();

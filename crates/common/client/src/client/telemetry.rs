@@ -45,7 +45,7 @@ impl Client {
         Ok(self.repeat(&request, Self::whole).await?.0)
     }
 
-    /// Returns the key performance indicators of one service or of all, over the time `since`.
+    /// Returns the SLIs and SLOs of one service or of all, over the window `since`.
     pub async fn slos(&self, service: Option<&ServiceName>, since: Millis) -> Result<SloReport, ClientError> {
         self.send_json(self.prepare(GetSlos, [], &())?.query("since", since).query_if("service", service)).await
     }
@@ -60,7 +60,7 @@ impl Client {
         self.call(GetForecast, [service], &()).await
     }
 
-    /// Runs the last `days` of a service through the rules for its number of replicas.
+    /// Replays the last `days` of a service's load against each autoscaling rule.
     pub async fn replay(&self, service: &ServiceName, days: u32) -> Result<Replay, ClientError> {
         self.send_json(self.prepare(GetReplay, [service], &())?.query("days", days)).await
     }

@@ -67,7 +67,7 @@ impl Client {
         self.call(CreateToken, [], request).await
     }
 
-    /// Gives a user a token with another secret.
+    /// Rotates a user's token.
     pub async fn rotate_token(&self, name: &Name, request: &UserTokenRotation) -> Result<UserTokens, ClientError> {
         self.call(RotateToken, [name], request).await
     }

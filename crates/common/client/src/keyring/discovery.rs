@@ -14,7 +14,7 @@ use super::discovery_result::{ServerDiscovery, ServerList, DiscoveryResult, memb
 use crate::body::{MAX_TRUST_BYTES, read_body};
 use crate::{Http, HttpOptions};
 
-/// The timeout for servers to answer a survey.
+/// The timeout of a discovery request.
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Keyring {
@@ -71,7 +71,8 @@ pub(crate) async fn without_removed(authority: Fingerprint, named: &[String]) ->
     if members.is_empty() { named.to_vec() } else { members }
 }
 
-/// Asks `servers` (URLs) without a token, until all have answered or failed, or `max_servers` have answered and `is_settled` accepts that.
+/// Queries `servers` (URLs) without a token, until all have responded or failed, or `quorum` have responded and `is_settled` accepts the
+/// result.
 async fn query_all(
     tls: ClientConfig,
     servers: &[String],
@@ -81,7 +82,7 @@ async fn query_all(
     let options = HttpOptions { connect: DISCOVERY_TIMEOUT, certificates: true, ..HttpOptions::default() };
     let http = Http::new(options, Some(tls)).client();
     let ask = async |server: &String| {
-        // Each server answers from its own state. Otherwise all would forward the question to the leader.
+        // Use a stale read. Otherwise every server would forward the request to the leader.
         let request = http.get(format!("{server}{}?stale=true", GetTrust::OPERATION.path)).timeout(DISCOVERY_TIMEOUT);
         let response = request.send().await?.error_for_status()?;
         let name = sender(&response);

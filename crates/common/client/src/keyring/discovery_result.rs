@@ -21,7 +21,7 @@ pub struct ServerList {
     pub revoked: Revocations,
 }
 
-/// The means to ask servers for the list of the cluster's servers: over HTTP, or through a simulated network.
+/// A transport for querying servers about the cluster's membership: HTTP, or a simulated network.
 pub trait ServerDiscovery: Sync {
     /// The error if no response can be trusted.
     type Error: Display;
@@ -32,7 +32,7 @@ pub trait ServerDiscovery: Sync {
     -> impl Future<Output = Result<Vec<ServerList>, Self::Error>> + Send;
 }
 
-/// The combined answers of a cluster's servers about who the servers are.
+/// The membership of a cluster, combined from its servers' responses.
 #[derive(Debug)]
 pub struct DiscoveryResult {
     /// The URLs of the servers that have answered, the fastest first.
@@ -187,8 +187,8 @@ fn elected(lists: &[&[KnownServer]], max_servers: usize) -> Vec<KnownServer> {
     elected
 }
 
-/// Returns the `known` servers, followed by the addresses that others have `reported` of. A known address is never replaced,
-/// and those told of never displace it: a false server could name many servers, and false addresses of the true ones.
+/// Returns the `known` servers, followed by the newly `reported` addresses. A known address is never replaced or displaced: a rogue server
+/// could report many servers, and wrong addresses for real ones.
 fn joined(known: &[KnownServer], reported: &[KnownServer]) -> Vec<KnownServer> {
     let is_known = |reported: &&KnownServer| {
         known.iter().any(|known| (&known.name, &known.url) == (&reported.name, &reported.url))

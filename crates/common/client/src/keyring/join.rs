@@ -10,7 +10,7 @@ use icefield_spec::MachineFacts;
 use super::{IdentityDirectory, IdentityError, KeyringContent};
 use crate::{Client, ClientError, Http, HttpOptions};
 
-/// The reason why a machine has not joined.
+/// An error from joining a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     /// The directory belongs to another machine, or to another role of this one.
@@ -45,7 +45,7 @@ pub enum JoinError {
     Unpinned,
 }
 
-/// The statements of a machine that joins about itself.
+/// The self-reported details of a joining machine.
 #[derive(Debug, Clone)]
 pub struct JoiningMachine {
     /// The identity that it asks for; `None` for the next free name of its token's pool.

@@ -28,9 +28,9 @@ pub struct CertRenewer {
 type RenewalError = Box<dyn std::error::Error + Send + Sync>;
 
 impl CertRenewer {
-    /// The interval at which the keeper checks if a renewal is due.
+    /// The interval for checking whether a renewal is due.
     const CHECK_INTERVAL: Duration = Duration::from_secs(60);
-    /// The pause after the first failure, and the longest pause.
+    /// The minimum and maximum backoff.
     const BACKOFF: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
 
     /// Does the same as [`Self::run`], but begins only after `delay`, unless the machine needs something from the cluster earlier.

@@ -1,6 +1,6 @@
 //! The cluster under the names of kube-state-metrics. A replica is a pod with one container.
 //!
-//! Of states that exclude each other, only the present one has a series. That halves the text, and sums give the same.
+//! Of mutually exclusive states, only the current one has a series. That halves the output without changing sums.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;

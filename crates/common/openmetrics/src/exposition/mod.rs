@@ -129,7 +129,7 @@ fn pod(replica: &ReplicaId) -> (&ServiceName, ReplicaIndex) {
     (&replica.service, replica.index)
 }
 
-/// Returns the word of an enum in the API.
+/// Returns the API name of an enum value.
 macro_rules! word {
     ($value:expr) => {
         serde_json::json!($value).as_str().unwrap_or_default().to_owned()

@@ -16,7 +16,7 @@ pub struct LocalToken {
 }
 
 impl LocalToken {
-    /// The word in the token's text.
+    /// The kind's label in the encoded token.
     const PREFIX: &'static str = "local";
     /// The context with which [`LocalToken::of_node`] derives secrets.
     const NODE_CONTEXT: &'static str = "icefield 2026 local token of a node";
