@@ -12,10 +12,10 @@ pub(crate) const MAX_ERROR_BYTES: usize = 64 << 10;
 ///
 /// # Errors
 /// The connection was lost.
-pub async fn read_body(mut response: Response, max_servers: usize) -> Result<Bytes, reqwest::Error> {
+pub async fn read_body(mut response: Response, max_bytes: usize) -> Result<Bytes, reqwest::Error> {
     let mut body = BytesMut::new();
     while let Some(chunk) = response.chunk().await?
-        && body.len() + chunk.len() <= max_servers
+        && body.len() + chunk.len() <= max_bytes
     {
         body.extend_from_slice(&chunk);
     }

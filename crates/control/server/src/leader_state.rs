@@ -201,7 +201,7 @@ impl LeaderState {
         loop {
             let responses = self.group.ask_all().await.into_iter();
             let responses =
-                responses.filter_map(|(seat, answer)| Some((Name::new(&seat.member.name).ok()?, seat.votes, answer)));
+                responses.filter_map(|(server_info, answer)| Some((Name::new(&server_info.member.name).ok()?, server_info.votes, answer)));
             if let Some(seen) = self.seen.lock().await.as_mut() {
                 seen.survey(responses, self.clock.now());
             }

@@ -47,7 +47,7 @@ pub struct Client {
     trust_keyring: Option<Keyring>,
     /// The CA that the token names, if removed servers must be recognised without a keyring.
     authority: Option<Fingerprint>,
-    /// The URLs of servers that the user has named; see [`Keyring::survey`].
+    /// The URLs of servers that the user has named; see [`Keyring::discover`].
     named: Arc<[String]>,
     /// Set once the known servers were asked for the trust settings.
     discovered: Arc<OnceCell<()>>,

@@ -83,7 +83,7 @@ impl Client {
     /// # Errors
     /// No server answers.
     pub async fn forward(&self, method: reqwest::Method, path: &str, body: Bytes) -> Result<Response, ClientError> {
-        self.survey().await.map_err(|attempt| attempt.error)?;
+        self.discover().await.map_err(|attempt| attempt.error)?;
         let servers = self.servers();
         let first = self.preferred.load(Ordering::Relaxed);
         let mut last = ClientError::InvalidResponse { server: String::new(), reason: "no server address is configured".into() };
@@ -129,7 +129,7 @@ impl Client {
     where
         F: Future<Output = Result<T, reqwest::Error>>,
     {
-        self.survey().await?;
+        self.discover().await?;
         let servers = self.servers();
         let first = self.preferred.load(Ordering::Relaxed);
         let mut last = None;
@@ -199,23 +199,23 @@ impl Client {
     }
 
     /// Asks the known servers for the trust settings, once, if this client keeps a keyring up to date or avoids removed servers.
-    async fn survey(&self) -> Result<(), FailedAttempt> {
+    async fn discover(&self) -> Result<(), FailedAttempt> {
         // A single server would not report its own removal.
         if let Some(authority) = self.authority
             && self.servers().len() > 1
         {
-            let survey = async || self.set_servers(without_removed(authority, &self.servers()).await);
-            self.discovered.get_or_init(survey).await;
+            let discover = async || self.set_servers(without_removed(authority, &self.servers()).await);
+            self.discovered.get_or_init(discover).await;
         }
         let Some(keyring) = &self.trust_keyring else { return Ok(()) };
-        let survey = async || {
-            let urls = keyring.survey(&self.named).await?;
+        let discover = async || {
+            let urls = keyring.discover(&self.named).await?;
             if self.discovers_servers {
                 *self.servers.write() = urls.into();
             }
             Ok(())
         };
-        self.discovered.get_or_try_init(survey).await.map(drop).map_err(|source| FailedAttempt {
+        self.discovered.get_or_try_init(discover).await.map(drop).map_err(|source| FailedAttempt {
             error: ClientError::Unreachable { servers: keyring.content().urls(&self.named), source },
             policy: RetryPolicy::Never,
         })

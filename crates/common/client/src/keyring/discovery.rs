@@ -27,7 +27,7 @@ impl Keyring {
     ///
     /// # Errors
     /// A majority have certificates that are not trusted here, because the cluster has another CA by now.
-    pub async fn survey(&self, named: &[String]) -> Result<Vec<String>, reqwest::Error> {
+    pub async fn discover(&self, named: &[String]) -> Result<Vec<String>, reqwest::Error> {
         let content = self.content();
         let result = DiscoveryResult::of_all(self, &content.servers, named).await?;
         let servers = result.remembered(&content.servers);
@@ -49,25 +49,25 @@ impl ServerDiscovery for Keyring {
     /// The error if most servers have certificates that are not trusted here.
     type Error = reqwest::Error;
 
-    async fn ask(&self, servers: &[String], max_servers: usize) -> Result<Vec<ServerList>, reqwest::Error> {
+    async fn ask(&self, servers: &[String], quorum: usize) -> Result<Vec<ServerList>, reqwest::Error> {
         let content = self.content();
         // Servers that are refused are asked, too, because a false server may have reported their removal.
         let everyone = SharedPolicy::default();
         let tls = client_config_with(&content.bundle, content.credential.as_ref(), ExpectedPeer::Server, everyone);
         let is_known =
             |answer: &ServerList| answer.revoked == content.policy.revoked && answer.servers == content.servers;
-        query_all(tls, servers, max_servers, |responses| responses.iter().all(is_known)).await
+        query_all(tls, servers, quorum, |responses| responses.iter().all(is_known)).await
     }
 }
 
 /// Returns the URLs of `named` that belong to the cluster's servers, as most of them say. This is for a client that has only a
 /// token, which names the `authority`. If there is no such majority, all URLs are returned.
 pub(crate) async fn without_removed(authority: Fingerprint, named: &[String]) -> Vec<String> {
-    let max_servers = named.len() / 2 + 1;
+    let quorum = named.len() / 2 + 1;
     let agree = |responses: &[ServerList]| responses.iter().all(|response| response.servers == responses[0].servers);
     // The request that follows reports an error better.
-    let responses = query_all(joining_config(authority), named, max_servers, agree).await.unwrap_or_default();
-    let members = member_urls(responses, named, max_servers);
+    let responses = query_all(joining_config(authority), named, quorum, agree).await.unwrap_or_default();
+    let members = member_urls(responses, named, quorum);
     if members.is_empty() { named.to_vec() } else { members }
 }
 
@@ -76,7 +76,7 @@ pub(crate) async fn without_removed(authority: Fingerprint, named: &[String]) ->
 async fn query_all(
     tls: ClientConfig,
     servers: &[String],
-    max_servers: usize,
+    quorum: usize,
     is_settled: impl Fn(&[ServerList]) -> bool,
 ) -> Result<Vec<ServerList>, reqwest::Error> {
     let options = HttpOptions { connect: DISCOVERY_TIMEOUT, certificates: true, ..HttpOptions::default() };
@@ -106,11 +106,11 @@ async fn query_all(
             Err(error) if explain(&error).is_some() => untrusted.push(error),
             Err(error) => tracing::debug!(%error, "cannot fetch the trust bundle from a server"),
         }
-        if responses.len() >= max_servers && is_settled(&responses) {
+        if responses.len() >= quorum && is_settled(&responses) {
             break;
         }
     }
-    match untrusted.len() >= max_servers.max(1) {
+    match untrusted.len() >= quorum.max(1) {
         true => Err(untrusted.swap_remove(0)),
         false => Ok(responses),
     }

@@ -26,9 +26,9 @@ pub trait ServerDiscovery: Sync {
     /// The error if no response can be trusted.
     type Error: Display;
 
-    /// Returns the responses of all `servers` (URLs) that answer in time, the fastest first. Once `max_servers` have answered,
+    /// Returns the responses of all `servers` (URLs) that answer in time, the fastest first. Once `quorum` have answered,
     /// it need not wait for the others if the responses contain nothing new.
-    fn ask(&self, servers: &[String], max_servers: usize)
+    fn ask(&self, servers: &[String], quorum: usize)
     -> impl Future<Output = Result<Vec<ServerList>, Self::Error>> + Send;
 }
 
@@ -47,7 +47,7 @@ pub struct DiscoveryResult {
     /// The URLs of the servers that any answer names. A false server may have made them up.
     pub mentioned: BTreeSet<String>,
     /// The number of responses that is enough.
-    max_servers: usize,
+    quorum: usize,
     /// The revoked certificates, from each response.
     revoked: Vec<Revocations>,
 }
@@ -88,27 +88,27 @@ impl DiscoveryResult {
         count: usize,
         others: &[String],
     ) -> Result<Self, A::Error> {
-        let max_servers = count / 2 + 1;
-        let responses = first_per_server(asked.ask(known, max_servers).await?);
+        let quorum = count / 2 + 1;
+        let responses = first_per_server(asked.ask(known, quorum).await?);
         if responses.is_empty() {
             let others: Vec<String> = others.iter().filter(|url| !known.contains(url)).cloned().collect();
-            return Ok(Self::count(first_per_server(asked.ask(&others, others.len()).await?), max_servers));
+            return Ok(Self::count(first_per_server(asked.ask(&others, others.len()).await?), quorum));
         }
         // Most of the known servers may have been replaced since, or never have existed: a false server may have named
         // them. They never answer, so a majority of the current servers is enough.
         match confirmed(&responses) {
-            Some((servers, own_majority)) if responses.len() < max_servers => {
+            Some((servers, own_majority)) if responses.len() < quorum => {
                 let answered = responses.iter().map(|response| response.from.clone()).collect();
                 let agreeing = responses.into_iter().filter(|response| response.servers == servers).collect();
                 Ok(Self { answered, ..Self::count(agreeing, own_majority) })
             }
-            _ => Ok(Self::count(responses, max_servers)),
+            _ => Ok(Self::count(responses, quorum)),
         }
     }
 
-    fn count(responses: Vec<ServerList>, max_servers: usize) -> Self {
-        let has_quorum = responses.len() >= max_servers;
-        let needed = if has_quorum { max_servers } else { responses.len().max(1) };
+    fn count(responses: Vec<ServerList>, quorum: usize) -> Self {
+        let has_quorum = responses.len() >= quorum;
+        let needed = if has_quorum { quorum } else { responses.len().max(1) };
         let lists: Vec<&[KnownServer]> = responses.iter().map(|response| usable(&response.servers)).collect();
         let servers = elected(&lists, needed);
         let mentioned = lists.iter().copied().flatten().map(|server| server.url.clone()).collect();
@@ -116,7 +116,7 @@ impl DiscoveryResult {
         changes.sort_by_key(|change| Reverse(*change));
         let as_of = changes.get(needed - 1).copied().unwrap_or_default();
         let (answered, revoked) = responses.into_iter().map(|response| (response.from, response.revoked)).unzip();
-        Self { answered, has_quorum, servers, as_of, mentioned, max_servers, revoked }
+        Self { answered, has_quorum, servers, as_of, mentioned, quorum, revoked }
     }
 
     /// Returns the servers to remember from now on. `known` are those remembered so far.
@@ -132,15 +132,15 @@ impl DiscoveryResult {
     /// Returns the revoked certificates to refuse from now on. `known` are those refused so far. They change only if
     /// enough servers have answered.
     pub(super) fn refused(&self, known: &Revocations) -> Revocations {
-        if self.has_quorum { agreed(known, &self.revoked, self.max_servers) } else { known.clone() }
+        if self.has_quorum { agreed(known, &self.revoked, self.quorum) } else { known.clone() }
     }
 }
 
-/// Returns the URLs of `named` that at least `max_servers` of the `responses` list, or at which a listed server has answered.
-pub(super) fn member_urls(responses: Vec<ServerList>, named: &[String], max_servers: usize) -> Vec<String> {
+/// Returns the URLs of `named` that at least `quorum` of the `responses` list, or at which a listed server has answered.
+pub(super) fn member_urls(responses: Vec<ServerList>, named: &[String], quorum: usize) -> Vec<String> {
     let responses = first_per_server(responses);
     let lists: Vec<&[KnownServer]> = responses.iter().map(|response| usable(&response.servers)).collect();
-    let members = elected(&lists, max_servers);
+    let members = elected(&lists, quorum);
     let is_member = |url: &&String| {
         let name = responses.iter().find(|response| response.from == **url).map(|response| &response.name);
         members.iter().any(|member| member.url == **url || Some(&member.name) == name)
@@ -177,11 +177,11 @@ fn usable(servers: &[KnownServer]) -> &[KnownServer] {
     &servers[..servers.len().min(KnownServer::MAX_COUNT)]
 }
 
-/// Returns the servers that at least `max_servers` of `lists` contain, by name.
-fn elected(lists: &[&[KnownServer]], max_servers: usize) -> Vec<KnownServer> {
+/// Returns the servers that at least `quorum` of `lists` contain, by name.
+fn elected(lists: &[&[KnownServer]], quorum: usize) -> Vec<KnownServer> {
     let votes = |server: &KnownServer| lists.iter().filter(|list| list.contains(server)).count();
     let mut elected: Vec<KnownServer> =
-        lists.iter().copied().flatten().filter(|server| votes(server) >= max_servers).cloned().collect();
+        lists.iter().copied().flatten().filter(|server| votes(server) >= quorum).cloned().collect();
     elected.sort();
     elected.dedup();
     elected
@@ -199,14 +199,14 @@ fn joined(known: &[KnownServer], reported: &[KnownServer]) -> Vec<KnownServer> {
     joined
 }
 
-/// Returns the list `known` with its servers replaced by those that at least `max_servers` of `lists` contain. Its nodes stay as they are.
-fn agreed(known: &Revocations, lists: &[Revocations], max_servers: usize) -> Revocations {
+/// Returns the list `known` with its servers replaced by those that at least `quorum` of `lists` contain. Its nodes stay as they are.
+fn agreed(known: &Revocations, lists: &[Revocations], quorum: usize) -> Revocations {
     let mut agreed = known.without(|identity| matches!(identity, Identity::Server(_)));
     for identity in lists.iter().flat_map(|list| list.servers().map(|(identity, _)| identity)) {
         let mut times: Vec<Timestamp> = lists.iter().filter_map(|list| list.last(identity)).collect();
         times.sort_by_key(|time| Reverse(*time));
-        // This is the latest time that at least `max_servers` of the lists reach.
-        if let Some(last) = times.get(max_servers - 1) {
+        // This is the latest time that at least `quorum` of the lists reach.
+        if let Some(last) = times.get(quorum - 1) {
             agreed.revoke(identity.clone(), *last);
         }
     }

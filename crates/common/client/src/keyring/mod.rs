@@ -52,7 +52,7 @@ pub struct KeyringContent {
     pub credential: Option<Credential>,
     /// The rules for refusing otherwise valid certificates.
     pub policy: PeerPolicy,
-    /// The cluster's servers by name, as a majority of them last reported; empty before the first [`Keyring::survey`].
+    /// The cluster's servers by name, as a majority of them last reported; empty before the first [`Keyring::discover`].
     pub servers: Vec<KnownServer>,
 }
 

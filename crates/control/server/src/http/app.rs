@@ -137,7 +137,7 @@ impl App {
 
     /// Returns true if the group has a server of this name.
     pub(crate) fn is_member(&self, name: &Name) -> bool {
-        self.group.member_infos().iter().any(|seat| seat.member.name == name.as_str())
+        self.group.member_infos().iter().any(|server_info| server_info.member.name == name.as_str())
     }
 
     /// Writes an entry into the audit log for a request that changes nothing else in the state.
@@ -235,11 +235,11 @@ impl App {
             Leader::Other(member) => Some(member.name.clone()),
             Leader::Me(_) => Some(self.group.name().to_owned()),
         };
-        let status = |seat: MemberInfo| ServerStatus {
-            leader: leader.as_ref() == Some(&seat.member.name),
-            voter: seat.votes,
-            name: seat.member.name,
-            api: seat.member.api,
+        let status = |server_info: MemberInfo| ServerStatus {
+            leader: leader.as_ref() == Some(&server_info.member.name),
+            voter: server_info.votes,
+            name: server_info.member.name,
+            api: server_info.member.api,
         };
         let servers = self.group.member_infos().into_iter().map(status).collect();
         view::Group { api: self.api.clone(), leader, servers }

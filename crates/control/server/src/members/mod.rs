@@ -35,10 +35,10 @@ impl Members {
         let as_of = *group.members().borrow();
         let state = group.state().await;
         let member_infos = group.member_infos().into_iter();
-        let server = |seat: icefield_raft::MemberInfo| KnownServer {
-            key: key(&state, &seat.member.name),
-            name: seat.member.name,
-            url: seat.member.api,
+        let server = |server_info: icefield_raft::MemberInfo| KnownServer {
+            key: key(&state, &server_info.member.name),
+            name: server_info.member.name,
+            url: server_info.member.api,
         };
         let servers: Vec<KnownServer> = member_infos.map(server).collect();
         Self { revision: Revision::of(&servers), servers, as_of }
@@ -130,7 +130,7 @@ impl PeerReports {
         let is_admitted = key.is_some_and(|key| state.trust.admits(&identity, starts, key));
         let is_another = !is_admitted && state.trust.enrolled.contains_key(&identity);
         let member_infos = group.member_infos();
-        let is_member = member_infos.iter().any(|seat| seat.member.name == server.as_str());
+        let is_member = member_infos.iter().any(|server_info| server_info.member.name == server.as_str());
         (!is_another && (member_infos.is_empty() || is_member)) || self.has(group, server, key)
     }
 

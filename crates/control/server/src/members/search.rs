@@ -69,8 +69,8 @@ impl<A: ServerDiscovery> Search<A> {
     async fn query_known(&self, had_seat: bool) {
         let member_infos = self.group.member_infos();
         let is_recorded_member = self.group.is_member();
-        let others = member_infos.iter().filter(|seat| seat.member.name != self.group.name());
-        let known: Vec<String> = others.clone().map(|seat| seat.member.api.clone()).collect();
+        let others = member_infos.iter().filter(|server_info| server_info.member.name != self.group.name());
+        let known: Vec<String> = others.clone().map(|server_info| server_info.member.api.clone()).collect();
         let own_change = *self.group.members().borrow();
         let DiscoveryResult { has_quorum, servers, as_of, answered, .. } = match self.query_twice(known).await {
             Ok(result) => result,
@@ -79,8 +79,8 @@ impl<A: ServerDiscovery> Search<A> {
                 return;
             }
         };
-        let is_missed = |seat: &&MemberInfo| !has_quorum && !answered.contains(&seat.member.api);
-        self.peer_reports.miss(others.filter(is_missed).map(|seat| seat.member.name.clone()).collect());
+        let is_missed = |server_info: &&MemberInfo| !has_quorum && !answered.contains(&server_info.member.api);
+        self.peer_reports.miss(others.filter(is_missed).map(|server_info| server_info.member.name.clone()).collect());
         if servers.is_empty() {
             return;
         }

@@ -31,8 +31,8 @@ pub(super) async fn run(app: &App) {
             continue;
         }
         let mut is_complete = true;
-        for seat in app.group.member_infos().into_iter().filter(|seat| seat.member.name != app.group.name()) {
-            let other = Client::over(app.http.clone(), [seat.member.api]).retry_for(Duration::ZERO);
+        for server_info in app.group.member_infos().into_iter().filter(|server_info| server_info.member.name != app.group.name()) {
+            let other = Client::over(app.http.clone(), [server_info.member.api]).retry_for(Duration::ZERO);
             is_complete &= copy_from(app, &other, until_full_sync > 0).await.is_some();
         }
         until_full_sync = match until_full_sync {

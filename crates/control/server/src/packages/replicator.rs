@@ -155,8 +155,8 @@ impl PackageReplicator {
         if self.packages.has(hash) {
             return true;
         }
-        let url = |seat: MemberInfo| format!("{}/v1/packages", seat.member.api);
-        let sources = self.others().map(|seat| Source::new(url(seat), self.http.clone()).with_query("stale=true"));
+        let url = |server_info: MemberInfo| format!("{}/v1/packages", server_info.member.api);
+        let sources = self.others().map(|server_info| Source::new(url(server_info), self.http.clone()).with_query("stale=true"));
         match self.packages.fetch(hash, sources.collect()).await {
             Ok(true) => {
                 tracing::info!(%hash, "fetched a package from another server");
@@ -185,7 +185,7 @@ impl PackageReplicator {
     }
 
     fn others(&self) -> impl Iterator<Item = MemberInfo> {
-        self.group.member_infos().into_iter().filter(|seat| seat.member.name != self.group.name())
+        self.group.member_infos().into_iter().filter(|server_info| server_info.member.name != self.group.name())
     }
 
     /// Waits for a moment until this server has a package, which it gets from the others if necessary. The package then stays for an
@@ -209,8 +209,8 @@ impl PackageReplicator {
         if !self.obtain(hash).await {
             return false;
         }
-        let voters = self.group.member_infos().into_iter().filter(|seat| seat.votes).count();
-        let asked = self.others().filter(|seat| seat.votes).map(|seat| self.ask(seat, hash));
+        let voters = self.group.member_infos().into_iter().filter(|server_info| server_info.votes).count();
+        let asked = self.others().filter(|server_info| server_info.votes).map(|server_info| self.ask(server_info, hash));
         let mut responses: FuturesUnordered<_> = asked.collect();
         let mut having = 1;
         while having <= voters / 2 {
@@ -223,8 +223,8 @@ impl PackageReplicator {
     }
 
     /// Asks another server to get a package, and returns true if it has it.
-    async fn ask(&self, seat: MemberInfo, hash: PathHash) -> bool {
-        let url = format!("{}/v1/packages/{hash}.narinfo?stale=true&fetch=true", seat.member.api);
+    async fn ask(&self, server_info: MemberInfo, hash: PathHash) -> bool {
+        let url = format!("{}/v1/packages/{hash}.narinfo?stale=true&fetch=true", server_info.member.api);
         let response = self.http.client().get(url).timeout(Self::REPLICATION_TIMEOUT * 2).send().await;
         response.is_ok_and(|response| response.status().is_success())
     }

@@ -193,7 +193,7 @@ async fn propose(group: &Group, clock: Clock, step: SecretStep) -> Result<bool, 
 
 /// Returns the names of the group's servers.
 pub(crate) fn member_names(group: &Group) -> BTreeSet<String> {
-    group.member_infos().into_iter().map(|seat| seat.member.name).collect()
+    group.member_infos().into_iter().map(|server_info| server_info.member.name).collect()
 }
 
 #[cfg(test)]

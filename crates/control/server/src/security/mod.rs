@@ -25,7 +25,7 @@ pub use self::audit_sink::AuditSink;
 pub(crate) use self::bootstrap::{Bootstrap, PendingIdentity, commit_identity};
 pub(crate) use self::prepare::{PreparedIdentity, prepare};
 pub(crate) use self::pin_key::pin_key;
-use crate::secrets::member_infos;
+use crate::secrets::member_names;
 
 /// A server's kind of transport security.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -127,7 +127,7 @@ pub(crate) async fn sync_trust(group: Arc<Group>, keyring: Keyring, mark: watch:
         changes.borrow_and_update();
         let (now, policy) = {
             let state = group.state().await;
-            (state.trust.mark, state.trust.policy_of_servers(&member_infos(&group)))
+            (state.trust.mark, state.trust.policy_of_servers(&member_names(&group)))
         };
         mark.send_if_modified(|before| std::mem::replace(before, now) != now);
         keyring.set_policy(policy);

@@ -86,9 +86,9 @@ fn a_stale_watch_continues_without_a_quorum() {
     // The follower may still be applying what it has received.
     wait_until("a watch ends without a change", || {
         let first = group.block_on(client.status(None, Duration::ZERO)).unwrap();
-        let start_mode = Instant::now();
+        let started = Instant::now();
         let again = group.block_on(client.status(Some(first.index), Duration::from_millis(300))).unwrap();
-        assert!(again.index != first.index || start_mode.elapsed() >= Duration::from_millis(300));
+        assert!(again.index != first.index || started.elapsed() >= Duration::from_millis(300));
         again.index == first.index
     });
     let impatient = group.client_of(follower).retry_for(Duration::ZERO);

@@ -158,12 +158,12 @@ pub(crate) async fn backup(State(app): State<Arc<App>>, sender: Sender) -> Resul
 async fn servers(app: &App) -> Servers {
     let member_infos = app.group.member_infos();
     let alive = app.group.alive(&member_infos.iter().collect::<Vec<_>>()).await;
-    let entry = |seat: MemberInfo| ServerEntry {
-        leader: seat.member.name == app.group.name(),
-        voter: seat.votes,
-        reachable: alive.contains(&seat.member.name),
-        name: seat.member.name,
-        api: seat.member.api,
+    let entry = |server_info: MemberInfo| ServerEntry {
+        leader: server_info.member.name == app.group.name(),
+        voter: server_info.votes,
+        reachable: alive.contains(&server_info.member.name),
+        name: server_info.member.name,
+        api: server_info.member.api,
     };
     let troubles = app.server_conditions().await;
     let conditions =
