@@ -2,7 +2,7 @@ use std::io::{self, Read};
 
 use tar::{Archive, Entries, Entry, EntryType};
 
-/// The longest path, in bytes. Linux accepts no longer one.
+/// The maximum path length, in bytes. Linux accepts no longer one.
 const MAX_PATH_BYTES: u64 = 4096;
 
 /// The entries of an archive, with their long paths.
@@ -13,7 +13,7 @@ pub(crate) struct EntryReader<'a, R: Read> {
 /// A file, a directory or a link of an archive.
 pub(crate) struct Item<'a, R: Read> {
     pub(crate) path: Vec<u8>,
-    /// The target, if it is a symbolic link.
+    /// The target, if it is a symlink.
     pub(crate) link: Vec<u8>,
     pub(crate) content: Entry<'a, R>,
 }

@@ -16,8 +16,8 @@ const USTAR: &[u8] = b"ustar";
 /// writes nothing, if the file is no such archive.
 ///
 /// # Errors
-/// The archive is damaged or has more than `limit` bytes when it is decompressed, leads out of the directory, or is a ZIP archive, which
-/// is not supported.
+/// The archive is corrupt or has more than `limit` bytes when it is decompressed, escapes the directory, or is a ZIP archive, which is not
+/// supported.
 pub fn extract(file: File, to: &Path, limit: u64) -> io::Result<bool> {
     open(file, limit)?.map(|mut archive| archive.unpack(to)).transpose().map(|unpacked| unpacked.is_some())
 }
@@ -28,7 +28,7 @@ pub fn extract(file: File, to: &Path, limit: u64) -> io::Result<bool> {
 /// # Errors
 /// As for [`extract`]. Also if it is no archive, or has anything else, such as a device or a path with `..`.
 pub fn extract_files(file: File, to: &Path, limit: u64) -> io::Result<()> {
-    /// The most files in such an archive.
+    /// The maximum number of files in such an archive.
     const MAX_FILES: usize = 10_000;
     let mut archive = open(file, limit)?.ok_or_else(|| io::Error::other("not a tar archive"))?;
     let mut entries = EntryReader::new(&mut archive)?;

@@ -9,9 +9,9 @@ use crate::entry::{EntryReader, Item};
 use crate::exact::records;
 use crate::extract::LimitedReader;
 
-/// The most files in a layer.
+/// The maximum number of files in a layer.
 const MAX_FILES: usize = 2_000_000;
-/// The most bytes in the PAX records of one file.
+/// The maximum size in bytes of the PAX records of one file.
 const MAX_RECORDS_BYTES: u64 = 256 << 10;
 /// The PAX record with a file's capabilities. Other extended attributes could steer the overlay file system.
 const CAPABILITIES: &str = "SCHILY.xattr.security.capability";
@@ -25,7 +25,7 @@ type RecordsByKey = BTreeMap<String, Vec<u8>>;
 /// All headers are rewritten, so that a different tar parser cannot find smuggled files in the copy.
 ///
 /// # Errors
-/// The layer is damaged, has more than `limit` bytes when it is decompressed, or has a sparse file or a path with `..`.
+/// The layer is corrupt, has more than `limit` bytes when it is decompressed, or has a sparse file or a path with `..`.
 pub fn clean_layer(mut from: impl BufRead, to: impl Write, limit: u64) -> io::Result<()> {
     let decompressed: Box<dyn Read> = match from.fill_buf()? {
         [0x1f, 0x8b, ..] => Box::new(flate2::bufread::MultiGzDecoder::new(from)),

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Mode, OFlags, open};
 use tar::{Builder, EntryType, Header};
 
-/// Writes an archive of the file or directory at `path` to `to`. If `path` itself is a symbolic link, the archive has its target.
+/// Writes an archive of the file or directory at `path` to `to`. If `path` itself is a symlink, the archive has its target.
 ///
 /// Unreadable files, sockets and the like are skipped; `skipped` is called for each. A file whose size changes meanwhile is truncated or
 /// padded with zeros.

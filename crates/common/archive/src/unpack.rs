@@ -17,7 +17,7 @@ use crate::entry::{EntryReader, Item};
 /// The deepest nesting of directories. Each level needs a file descriptor.
 const MAX_DEPTH: usize = 256;
 
-/// The largest number of attempts to find an unused name.
+/// The maximum number of attempts to find an unused name.
 const ATTEMPTS: u32 = 1_000;
 
 /// The reason why an archive could not be unpacked.
@@ -28,7 +28,7 @@ pub enum UnpackError {
     Destination {
         /// The destination, or the directory that it should be in.
         path: PathBuf,
-        /// The error of the system.
+        /// The I/O error.
         source: io::Error,
     },
     /// A file cannot be written.
@@ -36,7 +36,7 @@ pub enum UnpackError {
     Write {
         /// The file's path in the archive.
         path: String,
-        /// The error of the system.
+        /// The I/O error.
         source: io::Error,
     },
     /// The archive is unreadable or truncated.
@@ -59,11 +59,11 @@ pub struct Unpacked {
 /// Unpacks an archive with one file or directory. If `destination` is a directory, the copy goes into it under its own name. Otherwise the
 /// copy gets the path `destination`, whose directory must exist. A directory that exists already keeps its other files.
 ///
-/// Modes (without setuid and the like) and times are kept, owners are not. Links that lead out of the copy are left out, and so is
-/// everything that is neither a file nor a directory; `skipped` is called with the path of each.
+/// Modes (without setuid and the like) and times are kept, owners are not. Links that escape the copy are omitted, and so is everything
+/// that is neither a file nor a directory; `skipped` is called with the path of each.
 ///
 /// # Errors
-/// The archive is damaged or hostile, or a file cannot be written. Files that were complete before stay.
+/// The archive is corrupt or hostile, or a file cannot be written. Files that were complete before stay.
 pub fn unpack(from: impl Read, destination: &Path, mut skipped: impl FnMut(&str)) -> Result<Unpacked, UnpackError> {
     let mut archive = Archive::new(from);
     let mut entries = EntryReader::new(&mut archive).map_err(UnpackError::Read)?;

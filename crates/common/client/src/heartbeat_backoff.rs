@@ -20,7 +20,7 @@ pub struct HeartbeatBackoff {
 }
 
 impl HeartbeatBackoff {
-    /// The shortest and the longest timeout of a response.
+    /// The shortest and the maximum timeout of a response.
     const RESPONSE_TIMEOUT: (Duration, Duration) = (Duration::from_millis(300), Duration::from_secs(8));
     /// The maximum backoff, unless the fleet is known to be small.
     const MAX_BACKOFF: Duration = Duration::from_secs(15);
@@ -124,7 +124,7 @@ mod tests {
         backoff
     }
 
-    /// Returns the longest time from a due heartbeat until the agent asks another server, and the attempts until then.
+    /// Returns the maximum time from a due heartbeat until the agent asks another server, and the attempts until then.
     fn until_it_leaves(mut backoff: HeartbeatBackoff) -> (Duration, u32) {
         let mut spent = Duration::ZERO;
         let mut attempts = 0;

@@ -10,7 +10,7 @@ use parking_lot::RwLock;
 use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
 use reqwest::redirect::Policy;
 
-/// An HTTP client whose certificate and trusted CAs can be replaced. Requests that are under way finish with the old ones.
+/// An HTTP client whose certificate and trusted CAs can be replaced. Requests in progress finish with the old ones.
 #[derive(Clone)]
 pub struct Http {
     options: HttpOptions,
@@ -26,7 +26,7 @@ pub struct HttpOptions {
     pub connect: Duration,
     /// The time for which an idle connection is kept.
     pub idle: Duration,
-    /// True if each request has its own connection (HTTP/1.1), so that large bodies do not hold up other requests.
+    /// True if each request has its own connection (HTTP/1.1), so that large bodies do not block other requests.
     pub separate_connections: bool,
     /// True if requests follow redirects, as public caches require. It must be false where the other end could be
     /// hostile, because a redirect decides which host this machine contacts.

@@ -1,12 +1,12 @@
 //! The client of a cluster, for commands, agents and servers: requests, connections, and the certificates behind them.
 //!
-//! - `client` sends requests to any server that answers. [`Client`] has a method for each operation of the API.
+//! - `client` sends requests to any server that responds. [`Client`] has a method for each operation of the API.
 //! - `http` is an HTTP client whose certificates can be replaced while it is in use.
 //! - `keyring` holds a process's certificate and the CAs that it trusts, in memory and on disk.
-//! - `untrusted` keeps servers that may be hostile from holding up the process that asks them.
+//! - `untrusted` keeps servers that may be hostile from blocking the process that asks them.
 //!
-//! The types of requests and answers are in `icefield-api`. This crate knows nothing of the state of a cluster, and
-//! nothing of what servers and agents do with the responses.
+//! The types of requests and responses are in `icefield-api`. This crate knows nothing of the state of a cluster, and nothing of what
+//! servers and agents do with the responses.
 
 mod body;
 mod client;

@@ -20,8 +20,8 @@ pub enum Durability {
     PowerLoss,
 }
 
-/// Replaces or creates a file with exactly the permissions `mode`. Readers see the old content or the new one, never a part. A
-/// symbolic link at `path` is replaced, not followed.
+/// Replaces or creates a file with exactly the permissions `mode`. Readers see the old content or the new one, never a part. A symlink at
+/// `path` is replaced, not followed.
 ///
 /// # Errors
 /// The file cannot be written. It then has its old content, unless only the flush of its directory has failed.

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::{AtFlags, CWD, Dir, Gid, Mode, OFlags, Uid, chownat, openat, readlinkat, renameat, unlinkat};
 use rustix::io::Errno;
 
-/// The most levels of directories that a [`Walk`] enters. Each holds a descriptor.
+/// The maximum number of levels of directories that a [`Walk`] enters. Each holds a descriptor.
 pub const MAX_DEPTH: usize = 500;
 
 /// Returns options for opening a file that a tenant owns, in a trusted directory.
@@ -108,8 +108,8 @@ impl Handle {
     }
 }
 
-/// An iterator over the files of a tree with their relative paths. Files that vanish meanwhile are left out. A directory below
-/// [`MAX_DEPTH`] yields [`ErrorKind::QuotaExceeded`].
+/// An iterator over the files of a tree with their relative paths. Files that vanish meanwhile are omitted. A directory below [`MAX_DEPTH`]
+/// yields [`ErrorKind::QuotaExceeded`].
 #[derive(Debug)]
 pub struct Walk {
     open: Vec<Dir>,
@@ -118,7 +118,7 @@ pub struct Walk {
 }
 
 impl Walk {
-    /// Leaves out the entries of the directory that was just returned.
+    /// Skips the entries of the directory that was just returned.
     pub fn skip_directory(&mut self) {
         self.open.pop();
         self.path.pop();

@@ -17,7 +17,7 @@ use crate::pool::Pool;
 use crate::handshake_limiter::HandshakeLimiter;
 use crate::{ConnectionSlot, Host, Limits, NewClient};
 
-/// The pause after a connection could not be accepted.
+/// The delay after a connection could not be accepted.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// The listen backlog; capped by `net.core.somaxconn`. Beyond it the kernel drops SYNs, so a stalled agent looks like a dead machine, and a

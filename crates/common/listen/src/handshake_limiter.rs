@@ -6,8 +6,8 @@ use tokio::time::Instant;
 
 /// Rate-limits TLS handshakes to what their runtime can handle besides its other work.
 ///
-/// Thousands of handshakes at once would all take so long that their clients give up, and none would succeed. A client that is
-/// refused here has cost no cryptography, and tries again later.
+/// Thousands of handshakes at once would all take so long that their clients give up, and none would succeed. A client that is rejected
+/// here has cost no cryptography, and tries again later.
 #[derive(Debug)]
 pub(crate) struct HandshakeLimiter {
     permits: Semaphore,
@@ -20,7 +20,7 @@ struct Waiting<'a>(&'a AtomicUsize);
 impl HandshakeLimiter {
     /// The handshakes that begin in one round of the runtime's tasks.
     const MAX_CONCURRENT: usize = 2;
-    /// The most connections that wait, and the longest wait. Clients give a connection two seconds.
+    /// The maximum number of connections that wait, and the maximum wait. Clients give a connection two seconds.
     const MAX_QUEUED: usize = 1_024;
     const MAX_WAIT: Duration = Duration::from_millis(500);
 

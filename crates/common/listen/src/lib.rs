@@ -1,14 +1,14 @@
 //! Accepts HTTP connections for servers, agents and caches, with or without TLS, and limits the resources that clients can use.
 //!
-//! Every connection has a slot. Once its client has proven its identity, by a certificate or by a request, the [`Host`]
-//! calls [`ConnectionSlot::authenticate`]. Unauthenticated connections have few slots and little time. When all their slots
-//! are taken, the address with the most connections loses its oldest one. So idle connections cannot keep anyone from
-//! connecting, and they cannot take the slots of authenticated clients.
+//! Every connection has a slot. Once its client has authenticated, by a certificate or by a request, the [`Host`] calls
+//! [`ConnectionSlot::authenticate`]. Unauthenticated connections have few slots and little time. When all their slots are taken, the
+//! address with the maximum number of connections loses its oldest one. So idle connections cannot keep anyone from connecting, and they
+//! cannot take the slots of authenticated clients.
 //!
 //! | file | purpose |
 //! |---|---|
 //! | `accept.rs` | accepts connections, and closes them when the server ends |
-//! | `handshake.rs`, `permits.rs` | TLS handshakes, and their rate |
+//! | `handshake.rs`, `handshake_limiter.rs` | TLS handshakes, and their rate |
 //! | `exchange.rs` | HTTP/1.1 and HTTP/2 on a connection |
 //! | `pool.rs`, `connection_groups.rs` | allocation of slots, and the choice of the connection that loses its slot |
 //! | `write_timeout.rs` | closes connections whose client stops reading |

@@ -5,25 +5,25 @@ use rustix::process::{Resource, getrlimit};
 /// The number of file descriptors that are reserved for the rest of the process: logs, snapshots, outgoing connections.
 const RESERVED_FDS: usize = 256;
 
-/// The largest number of unauthenticated connections with TLS. An idle connection needs about 30 KiB.
+/// The maximum number of unauthenticated connections with TLS. An idle connection needs about 30 KiB.
 const MAX_UNAUTHENTICATED: usize = 2_048;
 
 /// The limits of a listener and its timeouts for clients.
 #[derive(Debug, Clone)]
 pub struct Limits {
-    /// The largest number of open connections. It is reduced if the process may not open as many files.
+    /// The maximum number of open connections. It is reduced if the process may not open as many files.
     pub connections: usize,
-    /// The time that a client has to prove its identity, including the TLS handshake.
+    /// The time that a client has to authenticate, including the TLS handshake.
     pub authentication_timeout: Duration,
     /// The time that a client has to send the head of a request. Idle HTTP/1.1 connections are closed after the same time.
     pub head_timeout: Duration,
-    /// The largest size of the head of an HTTP/2 request, in bytes.
+    /// The maximum size of the head of an HTTP/2 request, in bytes.
     pub head_bytes: u32,
-    /// The largest number of header lines in an HTTP/1.1 request.
+    /// The maximum number of header lines in an HTTP/1.1 request.
     pub headers: usize,
     /// The size of an HTTP/1.1 connection's receive buffer, in bytes. The head of a request must fit into it.
     pub buffer: usize,
-    /// The longest time that a client may accept no data while some is waiting to be sent.
+    /// The maximum time that a client may accept no data while some is waiting to be sent.
     pub write_timeout: Duration,
     /// The limits for HTTP/2 clients. With `None`, only HTTP/1.1 is served.
     pub http2: Option<Http2>,
@@ -32,7 +32,7 @@ pub struct Limits {
 /// The limits of an HTTP/2 connection.
 #[derive(Debug, Clone)]
 pub struct Http2 {
-    /// The largest number of requests in progress.
+    /// The maximum number of requests in progress.
     pub streams: u32,
     /// The flow control window of each request body, in bytes. With `None`, it is adaptive.
     pub window: Option<u32>,
@@ -46,10 +46,10 @@ pub struct Http2 {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct SlotLimits {
     pub(crate) all: usize,
-    /// The largest number of connections whose clients have not proven their identity.
+    /// The maximum number of connections whose clients have not authenticated.
     pub(crate) unauthenticated: usize,
-    /// The largest number of authenticated clients' connections. The sum of both numbers can exceed `all`, because
-    /// unauthenticated connections are closed when others need their slots.
+    /// The maximum number of authenticated clients' connections. The sum of both numbers can exceed `all`, because unauthenticated
+    /// connections are closed when others need their slots.
     pub(crate) authenticated: usize,
 }
 
@@ -70,7 +70,7 @@ impl SlotLimits {
         Self { all, unauthenticated: if plain { all } else { unauthenticated }, authenticated }
     }
 
-    /// Returns the largest number of authenticated connections with the reserve for users: an eighth of the other slots.
+    /// Returns the maximum number of authenticated connections with the reserve for users: an eighth of the other slots.
     pub(crate) const fn with_reserve(&self) -> usize {
         self.authenticated + (self.all - self.authenticated) / 8
     }

@@ -22,11 +22,11 @@ pub(crate) struct Pool {
 struct Open {
     /// The number of the next connection.
     next: u64,
-    /// Connections whose clients have not proven their identity, by [`network`].
+    /// Connections whose clients have not authenticated, by [`network`].
     unauthenticated: ConnectionGroups<IpAddr, Weak<ConnectionSlot>>,
     /// Connections of authenticated clients, by the client's name.
     authenticated: ConnectionGroups<Arc<str>, Weak<ConnectionSlot>>,
-    /// The number of connections that are never closed for the sake of others.
+    /// The number of connections that are never evicted.
     trusted: usize,
 }
 
@@ -43,7 +43,7 @@ pub struct ConnectionSlot {
 /// The authenticated client that a connection belongs to.
 #[derive(Debug)]
 enum Owner {
-    /// A client whose connections are never closed for the sake of others.
+    /// A client whose connections are never evicted.
     Trusted,
     /// A client whose connections count together.
     Named(Arc<str>),
@@ -132,7 +132,7 @@ impl ConnectionSlot {
         let _ = self.task.set(task);
     }
 
-    /// True once the client has proven its identity.
+    /// True once the client has authenticated.
     pub fn is_authenticated(&self) -> bool {
         self.owner.get().is_some()
     }
@@ -145,7 +145,7 @@ impl ConnectionSlot {
         self.claim(owner, self.pool.limits.authenticated)
     }
 
-    /// Does the same as [`Self::authenticate`] with a few more slots, so that people get in when machines have taken all others.
+    /// Like [`Self::authenticate`] with a few more slots, so that users get in when machines have taken all others.
     ///
     /// # Errors
     /// Fails if those slots are taken too.

@@ -91,7 +91,7 @@ impl Listening {
     }
 }
 
-/// Sends an HTTP/1.1 request. Returns the first line of the response, or an empty text if the connection is closed.
+/// Sends an HTTP/1.1 request. Returns the first line of the response, or an empty string if the connection is closed.
 async fn ask(stream: &mut TcpStream, path: &str) -> String {
     if stream.write_all(format!("GET {path} HTTP/1.1\r\nhost: x\r\n\r\n").as_bytes()).await.is_err() {
         return String::new();

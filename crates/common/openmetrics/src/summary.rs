@@ -1,4 +1,4 @@
-//! Reduces the own metrics of a replica to what the history keeps: its requests, and a few sums.
+//! Reduces the application metrics of a replica to what the history keeps: its requests, and a few sums.
 
 use std::collections::BTreeMap;
 

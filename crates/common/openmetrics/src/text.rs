@@ -68,14 +68,14 @@ pub struct TextReader {
 }
 
 impl TextReader {
-    /// The longest line, in bytes.
+    /// The maximum line length, in bytes.
     const MAX_LINE_BYTES: usize = 16 << 10;
-    /// The most series that are read of one replica.
+    /// The maximum number of series that are read of one replica.
     pub const MAX_REPLICA_SERIES: usize = 20_000;
-    /// The most bytes that are read of one replica.
+    /// The maximum number of bytes that are read of one replica.
     pub const MAX_REPLICA_BYTES: usize = 4 << 20;
 
-    /// Creates a reader that refuses more than `max_series`.
+    /// Creates a reader that rejects more than `max_series`.
     pub const fn new(max_series: usize) -> Self {
         Self { line: Vec::new(), lines: 0, series: 0, max_series, family: (String::new(), MetricKind::Gauge) }
     }
@@ -153,13 +153,13 @@ fn reading<'a>(line: &'a str, (family, kind): &'a (String, MetricKind)) -> Optio
     Some(Reading { name, family, kind, labels, value })
 }
 
-/// Splits off the name that a text begins with, and the spaces after it.
+/// Splits off the name that a string begins with, and the spaces after it.
 fn split_name(text: &str) -> Option<(&str, &str)> {
     let end = text.bytes().position(|byte| !byte.is_ascii_alphanumeric() && byte != b'_' && byte != b':')?;
     (end > 0).then(|| (&text[..end], text[end..].trim_start()))
 }
 
-/// Splits off the value in quotes that a text begins with.
+/// Splits off the value in quotes that a string begins with.
 fn split_quoted(text: &str) -> Option<(Cow<'_, str>, &str)> {
     let text = text.strip_prefix('"')?;
     let end = text.find(['"', '\\'])?;

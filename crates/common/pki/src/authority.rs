@@ -43,7 +43,7 @@ impl CertificateAuthority {
     /// Creates a CA for `cluster`, valid for [`LIFETIME`](Self::LIFETIME) from `now`.
     ///
     /// # Errors
-    /// The system gives no random numbers, or `now` is outside the range of a certificate's times.
+    /// The system RNG failed, or `now` is outside the range of a certificate's times.
     pub fn create(cluster: &Name, now: Timestamp) -> Result<Self, PkiError> {
         let key = KeyPair::generate()?;
         let mut params = params(now, seconds(now)? + whole(Self::LIFETIME))?;
@@ -72,7 +72,7 @@ impl CertificateAuthority {
     /// `identity`.
     ///
     /// # Errors
-    /// The request is refused, the CA is not valid at `now`, or the system gives no random numbers.
+    /// The request is rejected, the CA is not valid at `now`, or the system RNG failed.
     pub fn issue(
         &self,
         request: &SigningRequest,
@@ -177,7 +177,7 @@ fn unwritable(error: rcgen::Error) -> PkiError {
     PkiError::unwritable("a certificate", error)
 }
 
-/// Converts a time to seconds since 1970, up to the year 9000, so that sums stay within the range of a certificate's times.
+/// Converts a time to Unix seconds, up to the year 9000, so that sums stay within the range of a certificate's times.
 fn seconds(now: Timestamp) -> Result<i64, PkiError> {
     const LATEST: i64 = 221_845_392_000;
     i64::try_from(now.millis() / 1000).ok().filter(|at| *at <= LATEST).ok_or(PkiError::InvalidTime(now))

@@ -48,7 +48,7 @@ impl Credential {
     /// Reads a credential from the text that [`to_pem`](Self::to_pem) returns.
     ///
     /// # Errors
-    /// The chain or the key is missing or damaged, or they do not belong together.
+    /// The chain or the key is missing or corrupt, or they do not belong together.
     pub fn from_pem(text: &str) -> Result<Self, PkiError> {
         Self::new(Chain::from_pem(text)?, KeyPair::from_pem(text)?)
     }

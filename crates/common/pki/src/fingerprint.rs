@@ -12,7 +12,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Fingerprint([u8; 32]);
 
-/// The error for a text that is not a [`Fingerprint`].
+/// An error from parsing a [`Fingerprint`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid fingerprint: must be the SHA-256 hash of a certificate, as 64 hex digits")]
 pub struct InvalidFingerprint;

@@ -22,7 +22,7 @@ pub enum Identity {
     Node(Name),
 }
 
-/// The reason why a certificate or a text names no [`Identity`].
+/// The reason why a certificate or a string names no [`Identity`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid server or node identity: {0}")]
 pub struct InvalidIdentity(&'static str);

@@ -14,7 +14,7 @@ use x509_parser::certificate::X509Certificate;
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyPin([u8; 32]);
 
-/// The error for a text that is not a [`KeyPin`].
+/// An error from parsing a [`KeyPin`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid key pin: must be a base64-encoded SHA-256 hash")]
 pub struct InvalidKeyPin;

@@ -1,6 +1,6 @@
 //! The cluster's PKI: certificates, mTLS configurations and tokens.
 //!
-//! A cluster has an [`CertificateAuthority`]. It issues each server and each node a certificate that names its [`Identity`]. All
+//! A cluster has a [`CertificateAuthority`]. It issues each server and each node a certificate that names its [`Identity`]. All
 //! of them trust the [`Bundle`] of the cluster's CAs: one, or two while one replaces the other.
 //!
 //! | who | has | uses |
@@ -18,8 +18,8 @@
 //! depends on the process's default. Sessions are never resumed, so that the peer's identity is checked at every
 //! connection. When a handshake fails, [`explain`] returns the reason in plain words.
 //!
-//! A CA's signature is not enough to belong to a cluster: a [`PeerPolicy`] refuses machines that were removed
-//! ([`Revocations`]) and certificates for another key than a machine's own ([`KeyPin`]).
+//! A CA's signature is not enough to belong to a cluster: a [`PeerPolicy`] rejects machines that were removed ([`Revocations`]) and
+//! certificates for another key than a machine's own ([`KeyPin`]).
 //!
 //! Configurations do not change. After a renewal or a rotation, create new ones and use them for the next connection.
 //!
@@ -29,7 +29,7 @@
 //! use std::time::Duration;
 //!
 //! use icefield_pki::{
-//!     Authority, Bundle, Credential, ExpectedPeer, Identity, JoinToken, KeyPair, client_config, joining_config, server_config,
+//!     CertificateAuthority, Bundle, Credential, ExpectedPeer, Identity, JoinToken, KeyPair, client_config, joining_config, server_config,
 //! };
 //! use icefield_spec::{Name, Timestamp};
 //!
@@ -38,7 +38,7 @@
 //! let day = Duration::from_secs(24 * 3600);
 //!
 //! // The first server creates the CA and a certificate for itself, and listens.
-//! let authority = Authority::create(&Name::new("shop")?, now)?;
+//! let authority = CertificateAuthority::create(&Name::new("shop")?, now)?;
 //! let bundle = Bundle::from(&authority);
 //! let key = KeyPair::generate()?;
 //! let chain = authority.issue(&key.request()?, &Identity::Server(Name::new("s1")?), 90 * day, now)?;

@@ -8,16 +8,16 @@ use x509_parser::prelude::FromDer;
 
 use crate::{Identity, InvalidIdentity, KeyPin, Revocations};
 
-/// The rules for refusing valid certificates. A CA's signature alone does not show that a machine still belongs
-/// to the cluster, or that it is the one that the certificate names.
+/// The rules for rejecting valid certificates. A CA's signature alone does not show that a machine still belongs to the cluster, or that it
+/// is the one that the certificate names.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PeerPolicy {
     /// The revoked certificates.
     pub revoked: Revocations,
-    /// The keys of the machines; an empty list for a machine whose key is not known. A certificate for another key in a
-    /// machine's name is refused, even if the CA's own key has signed it.
+    /// The keys of the machines; an empty list for a machine whose key is not known. A certificate for another key in a machine's name is
+    /// rejected, even if the CA's own key has signed it.
     pub keys: Arc<BTreeMap<Identity, Vec<KeyPin>>>,
-    /// True if `keys` contains every server of the cluster, so that certificates of other servers are refused.
+    /// True if `keys` contains every server of the cluster, so that certificates of other servers are rejected.
     pub has_all_servers: bool,
 }
 
@@ -37,7 +37,7 @@ impl SharedPolicy {
     }
 }
 
-/// The reason why a valid certificate is refused.
+/// The reason why a valid certificate is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PeerRejected {
     /// The certificate names no identity.
@@ -58,7 +58,7 @@ impl PeerPolicy {
     /// Checks the first certificate of a chain that TLS has verified, and returns the identity that it names.
     ///
     /// # Errors
-    /// The certificate is refused.
+    /// The certificate is rejected.
     pub fn check(&self, certificate: &CertificateDer<'_>) -> Result<Identity, PeerRejected> {
         let identity = Identity::of(certificate)?;
         let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| InvalidIdentity::NOT_A_CERTIFICATE)?;

@@ -16,7 +16,7 @@ use crate::Identity;
 pub struct Revocations(Arc<BTreeMap<Identity, Timestamp>>);
 
 impl Revocations {
-    /// The largest number of entries: every machine of a cluster keeps the list and fetches it again when it changes.
+    /// The maximum number of entries: every machine of a cluster keeps the list and fetches it again when it changes.
     pub const MAX_ENTRIES: usize = 1_000;
 
     /// Returns true if nothing is revoked.
@@ -36,8 +36,8 @@ impl Revocations {
 
     /// Revokes the certificates of `identity` that start at `last` or earlier.
     ///
-    /// If the list is full, the entry whose certificates expire first is removed. Servers stay longest, because a false
-    /// server can do more harm than a false node.
+    /// If the list is full, the entry whose certificates expire first is removed. Servers stay longest, because a rogue server can do more
+    /// harm than a rogue node.
     pub fn revoke(&mut self, identity: Identity, last: Timestamp) {
         let entries = Arc::make_mut(&mut self.0);
         let entry = entries.entry(identity).or_default();

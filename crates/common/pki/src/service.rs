@@ -53,7 +53,7 @@ impl ServiceCredential {
     /// Reads a certificate and its key.
     ///
     /// # Errors
-    /// One of them is missing or damaged, or they do not belong together.
+    /// One of them is missing or corrupt, or they do not belong together.
     pub fn from_pem(text: &str) -> Result<Self, PkiError> {
         const WHAT: &str = "the certificate of a service";
         let chain = crate::pem::read(WHAT, text)?;

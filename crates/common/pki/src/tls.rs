@@ -27,7 +27,7 @@ fn alpn() -> Vec<Vec<u8>> {
     vec![b"h2".to_vec(), b"http/1.1".to_vec()]
 }
 
-/// Returns the TLS error for a certificate that our own checks refuse.
+/// Returns the TLS error for a certificate that our own checks reject.
 fn refused(reason: impl std::error::Error + Send + Sync + 'static) -> Error {
     Error::InvalidCertificate(CertificateError::Other(OtherError(Arc::new(reason))))
 }

@@ -23,9 +23,9 @@ pub type UserToken = Token<User>;
 
 /// A secret that gives its bearer access, together with the fingerprint of the cluster's CA.
 ///
-/// Its text is `icefield-KIND.ID.SECRET.AUTHORITY.CHECK`, in letters and digits that are hard to confuse, in upper or
-/// lower case. The last part distinguishes a truncated or mistyped token from an unknown one. The state stores the id
-/// and the [`TokenHash`], which do not reveal the secret. `Debug` and `Display` show only the id.
+/// Its text is `icefield-KIND.ID.SECRET.AUTHORITY.CHECK`, in letters and digits that are hard to confuse, in upper or lower case. The last
+/// part distinguishes a truncated or mistyped token from an unknown one. The state stores the ID and the [`TokenHash`], which do not reveal
+/// the secret. `Debug` and `Display` show only the ID.
 pub struct Token<K> {
     id: TokenId,
     secret: [u8; 32],
@@ -103,7 +103,7 @@ impl<K: TokenKind> Token<K> {
         Self { id, secret, authority, kind: PhantomData }
     }
 
-    /// Returns the id under which the state stores the token. It is not a secret.
+    /// Returns the ID under which the state stores the token. It is not a secret.
     pub fn id(&self) -> TokenId {
         self.id
     }
@@ -113,7 +113,7 @@ impl<K: TokenKind> Token<K> {
         self.authority
     }
 
-    /// Returns the hash of the secret, for the state. Tokens with another id or of another kind never have the same hash.
+    /// Returns the hash of the secret, for the state. Tokens with another ID or of another kind never have the same hash.
     pub fn hash(&self) -> TokenHash {
         TokenHash::of(K::HASH_CONTEXT, self.id, &self.secret)
     }

@@ -29,7 +29,7 @@ pub enum WorkerError {
     Crashed {
         /// The exit status as text.
         status: String,
-        /// The first line of the worker's standard error.
+        /// The first line of the worker's stderr.
         stderr: String,
     },
 }

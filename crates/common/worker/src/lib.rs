@@ -1,7 +1,7 @@
 //! Runs computations in separate processes, in which the kernel limits memory and time.
 //!
-//! Some of what users declare is a program: a Starlark file, or a template. Its interpreter limits the number of steps,
-//! but a single step can double a text. Only the kernel can keep it from using up all memory of a server or an agent.
+//! Some of what users declare is a program: a Starlark file, or a template. Its interpreter limits the number of steps, but a single step
+//! can double a string. Only the kernel can keep it from using up all memory of a server or an agent.
 //!
 //! [`run_worker`] starts such a process, writes requests to its stdin and collects the responses. The process needs no code for the limits:
 //! its rlimits are set from outside, before the first request. [`TemplateWorker`] renders configuration templates this way.

@@ -7,7 +7,7 @@ use rustix::io::{Errno, ioctl_fionbio};
 use serde::Serialize;
 use zeroize::Zeroizing;
 
-/// The largest part of a worker's standard error that is kept, in bytes.
+/// The largest part of stderr that is kept, in bytes.
 const MAX_STDERR: usize = 64 << 10;
 
 /// The three pipes of a worker. Each is closed as soon as nothing more will pass through it.
@@ -88,10 +88,9 @@ impl Pipes {
         }
     }
 
-    /// Closes the remaining pipes. Returns the responses and the content of standard error.
+    /// Closes the remaining pipes. Returns the responses and the content of stderr.
     pub(crate) fn close(mut self) -> (Vec<u8>, Vec<u8>) {
-        // The worker may have written to standard error after it closed its output. The pipe is non-blocking, so this
-        // does not wait.
+        // The worker may have written to stderr after it closed its output. The pipe is non-blocking, so this does not wait.
         let _ = read(&mut self.errors, &mut self.stderr, MAX_STDERR);
         (self.answer, self.stderr)
     }

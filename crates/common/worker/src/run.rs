@@ -26,14 +26,14 @@ pub struct Limits {
 /// The result of a worker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WorkerOutput {
-    /// Everything that the worker wrote to its standard output.
+    /// Everything that the worker wrote to its stdout.
     pub output: Vec<u8>,
     /// The reason why the worker did not finish, if it did not.
     pub result: Result<(), WorkerError>,
 }
 
-/// Starts `worker`, writes each of `requests` as a line of JSON to its standard input, and reads its standard output until the
-/// end. Returns soon after [`Limits::time`] at the latest, whatever the worker does. The process leaves no core dump.
+/// Starts `worker`, writes each of `requests` as a line of JSON to its stdin, and reads its stdout until the end. Returns soon after
+/// [`Limits::time`] at the latest, whatever the worker does. The process leaves no core dump.
 pub fn run_worker<Q: Serialize>(
     mut worker: Command,
     requests: impl Iterator<Item = Q>,

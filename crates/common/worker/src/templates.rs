@@ -115,7 +115,7 @@ fn stopped(result: &Result<(), WorkerError>, limits: &Limits) -> TemplateError {
             ("the process that rendered the template was killed".to_owned(), Some("is the machine out of memory?"))
         }
         Err(error @ WorkerError::NotStarted(_)) => (format!("cannot render the template: {error}"), None),
-        // The worker's last output may contain parts of the data, so it is left out.
+        // The worker's last output may contain parts of the data, so it is omitted.
         Ok(()) | Err(WorkerError::Crashed { .. }) => ("the process that rendered the template failed".to_owned(), None),
     };
     TemplateError { message, help: help.map(str::to_owned), line: None }

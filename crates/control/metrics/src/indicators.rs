@@ -20,7 +20,7 @@ pub struct BurnRule {
     pub windows: [u32; 2],
 }
 
-/// Returns the four conditions of an objective, the most urgent first. Their windows shrink with that of the objective.
+/// Returns the four conditions of an SLO, the most urgent first. Their windows shrink with that of the SLO.
 pub fn burn_rules(objective: &Objective) -> [BurnRule; 4] {
     const HOUR: u64 = 3_600;
     let usual = [
@@ -43,7 +43,7 @@ pub struct ServiceHistory {
 }
 
 impl ServiceHistory {
-    /// Reads what the objectives of a service need, and at least the `seconds` before `now`.
+    /// Reads what the SLOs of a service need, and at least the `seconds` before `now`.
     pub fn read(
         history: &History,
         (name, service): (&ServiceName, &Service),
@@ -65,14 +65,14 @@ impl ServiceHistory {
         self.points(seconds).over_last(column, seconds)
     }
 
-    /// Returns the share of the requests that have failed, or were slower than `limit`.
+    /// Returns the fraction of the requests that have failed, or were slower than `limit`.
     pub fn bad_requests(&self, limit: Option<Millis>, seconds: u32) -> Option<f64> {
         let requests = self.over("requests_total", seconds).filter(|requests| *requests > 0.0)?;
         let slow = limit.and_then(|limit| self.over(&slow_column(limit), seconds));
         Some(((self.over("errors_total", seconds).unwrap_or(0.0) + slow.unwrap_or(0.0)) / requests).min(1.0))
     }
 
-    /// Returns the share of the requests through gateways that have failed.
+    /// Returns the fraction of the requests through gateways that have failed.
     fn bad_routed_requests(&self, seconds: u32) -> Option<f64> {
         let requests = self.over(ROUTED_REQUESTS, seconds).filter(|requests| *requests > 0.0)?;
         Some((self.over(ROUTED_ERRORS, seconds).unwrap_or(0.0) / requests).min(1.0))
@@ -87,7 +87,7 @@ impl ServiceHistory {
         own.into_iter().chain(self.bad_routed_requests(seconds)).reduce(f64::max)
     }
 
-    /// Returns the state of an objective.
+    /// Returns the state of an SLO.
     pub fn evaluate(&self, name: &Name, objective: &Objective) -> ObjectiveStatus {
         let rate = |seconds| self.error_ratio(objective, seconds).unwrap_or(0.0) / objective.budget();
         let window = (objective.window.get() / 1_000) as u32;
@@ -109,7 +109,7 @@ impl ServiceHistory {
         }
     }
 
-    /// Returns the alert of an objective that was stored last; see [`alert_column`].
+    /// Returns the alert of an SLO that was stored last; see [`alert_column`].
     pub fn last_alert(&self, objective: &Name) -> Option<Severity> {
         let stored =
             self.fine.columns.get(&alert_column(objective, None).0)?.iter().rev().find(|value| !value.is_nan())?;
@@ -169,8 +169,8 @@ impl ServiceHistory {
         }
     }
 
-    /// Returns the share of the requests that `column` and `more` count together. Those from before the first value of `column`,
-    /// and so from before its deadline was declared, do not count.
+    /// Returns the fraction of the requests that `column` and `more` count together. Those from before the first value of `column`, and so
+    /// from before its deadline was declared, do not count.
     fn share_of_requests(&self, column: &str, more: Option<&str>, seconds: u32) -> Option<f64> {
         let points = self.points(seconds);
         let first = points.columns.get(column)?.iter().position(|value| !value.is_nan())?;

@@ -3,22 +3,22 @@
 //! ```text
 //!  status, counters ──exposition──▶ OpenMetrics ──▶ Prometheus
 //!                                        └──text──▶ otlp ──▶ a collector
-//!  a service's own metrics ──text──▶ summary ──▶ NodeSample ──recorder──▶ Frame ──▶ history ──▶ charts, KPIs, alerts
+//!  a service's own metrics ──text──▶ summary ──▶ NodeSample ──recorder──▶ Frame ──▶ history ──▶ charts, SLIs, alerts
 //! ```
 //!
 //! `exposition`, `text` and `summary` are in [`icefield_openmetrics`].
 //! `files` has what is written for other programs: rules for Prometheus, OpenSLO, dashboards for Grafana.
 //!
-//! # Words
+//! # Terms
 //!
 //! - **sample**: what an agent has measured since its last one; the leader makes one *step* of the history of all samples.
-//! - **objective**: the share of a service's requests that must be good (an SLO).
+//! - **objective**: the fraction of a service's requests that must be good (an SLO).
 //!
 //! # Invariants
 //!
 //! - The history does not go through Raft. Servers join their copies as sets, so the order does not matter.
 //! - Only numbers of replicas, sizes, risks, the traffic between services and plans of `rebalance` are decided by measurements. Their
-//!   changes are commands. The state refuses numbers and sizes outside the declared bounds; the leader bounds traffic.
+//!   changes are commands. The state rejects numbers and sizes outside the declared bounds; the leader bounds traffic.
 //! - A node's sample counts only for the replicas that are placed on it.
 //! - The dashboard can do only what the API lets its user do. It never makes markup of text, and its content security policy forbids
 //!   that.

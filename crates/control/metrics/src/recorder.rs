@@ -49,7 +49,7 @@ pub(crate) const ROUTED_ERRORS: &str = "gateway_errors_total";
 
 /// The values that the history takes each second. This bounds its size, because the step gets longer as the fleet grows.
 const VALUES_PER_SECOND: usize = 3_000;
-/// The most values of one step. Beyond that, single replicas and the own values of services are left out.
+/// The maximum number of values of one step. Beyond that, single replicas and the own values of services are omitted.
 const MAX_VALUES: usize = 200_000;
 
 /// Returns the seconds between two measurements: at least `every`, and more if a step has many `values`.
@@ -66,7 +66,7 @@ pub struct NodeLoad {
     pub cpu: f32,
     /// The bytes of memory.
     pub memory: f32,
-    /// The used share of the disk.
+    /// The used fraction of the disk.
     pub disk: Option<f32>,
     /// The round trips to another node.
     pub path: Option<RoundTrips>,
@@ -79,7 +79,7 @@ pub struct Frame {
     pub rows: BTreeMap<String, Points>,
     /// The load of each node that has reported.
     pub loads: BTreeMap<Name, NodeLoad>,
-    /// The services whose own metrics could not be read.
+    /// The services whose application metrics could not be read.
     pub problems: BTreeMap<ServiceName, Line>,
     /// The requests that gateways have routed to each service.
     pub routed: BTreeMap<ServiceName, RoutedRequests>,
@@ -94,7 +94,7 @@ impl Frame {
     }
 }
 
-/// The samples of the step that is under way.
+/// The samples of the step in progress.
 #[derive(Debug, Default)]
 pub struct Recorder {
     nodes: BTreeMap<Name, NodeLoad>,

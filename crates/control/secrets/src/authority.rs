@@ -12,7 +12,7 @@ impl ClusterKey {
     /// Seals a CA's private key.
     ///
     /// # Errors
-    /// The system gives no random numbers.
+    /// The system RNG failed.
     pub fn seal_ca(&self, authority: &CertificateAuthority) -> Result<CaRecord, VaultError> {
         let key = authority.key().as_bytes().to_vec().into();
         let sealed = self.seal(&name(authority.fingerprint()), &key)?;
@@ -22,7 +22,7 @@ impl ClusterKey {
     /// Decrypts a CA's private key.
     ///
     /// # Errors
-    /// The key was sealed with another cluster key, or is damaged.
+    /// The key was sealed with another cluster key, or is corrupt.
     pub fn unseal_ca(&self, record: &CaRecord) -> Result<CertificateAuthority, VaultError> {
         let opened = self.open(&name(record.fingerprint()), &record.key)?;
         let key = opened.text().ok_or(VaultError::Damaged)?.to_owned();

@@ -7,7 +7,7 @@ use zeroize::Zeroizing;
 
 use super::{PublicKey, SealedClusterKey, ServerKey, VaultError, decode, encode, random};
 
-/// The random id of a cluster key. It is not part of the key.
+/// The random ID of a cluster key. It is not part of the key.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct KeyId(pub String);
@@ -23,7 +23,7 @@ pub struct ClusterKey {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Sealed {
-    /// The id of the cluster key that wraps the data key.
+    /// The ID of the cluster key that wraps the data key.
     pub key: KeyId,
     /// The data key: a nonce, followed by the wrapped key.
     pub data_key: String,
@@ -49,14 +49,14 @@ impl ClusterKey {
     /// Generates a new key.
     ///
     /// # Errors
-    /// The system gives no random numbers.
+    /// The system RNG failed.
     pub fn generate() -> Result<Self, VaultError> {
         let id = random::<8>()?;
         let id = KeyId(id.iter().map(|byte| format!("{byte:02x}")).collect());
         Ok(Self { id, bytes: random()? })
     }
 
-    /// Returns the key's id.
+    /// Returns the key's ID.
     pub fn id(&self) -> &KeyId {
         &self.id
     }
@@ -75,7 +75,7 @@ impl ClusterKey {
     /// Seals the cluster key for the owner of the private key that belongs to `public`.
     ///
     /// # Errors
-    /// The system gives no random numbers.
+    /// The system RNG failed.
     pub fn grant(&self, public: &PublicKey) -> Result<SealedClusterKey, VaultError> {
         public.seal(self.to_text().as_bytes())
     }
@@ -83,7 +83,7 @@ impl ClusterKey {
     /// Decrypts the cluster key that was granted to `server`.
     ///
     /// # Errors
-    /// It was granted to another server, or is damaged.
+    /// It was granted to another server, or is corrupt.
     pub fn granted(server: &ServerKey, granted: &SealedClusterKey) -> Result<Self, VaultError> {
         let text = server.open(granted)?;
         Self::from_text(std::str::from_utf8(&text).map_err(|_| VaultError::Damaged)?)
@@ -92,7 +92,7 @@ impl ClusterKey {
     /// Encrypts a value. `of` names its owner and is bound as associated data, so decryption needs the same name.
     ///
     /// # Errors
-    /// The system gives no random numbers.
+    /// The system RNG failed.
     pub fn seal(&self, of: &str, value: &SecretValue) -> Result<Sealed, VaultError> {
         let data_key = random::<{ Self::LENGTH }>()?;
         // The data key is used only once, so the nonce may be constant.
@@ -103,7 +103,7 @@ impl ClusterKey {
     /// Decrypts a value that was sealed under the name `of`.
     ///
     /// # Errors
-    /// It was sealed with another key or under another name, or is damaged.
+    /// It was sealed with another key or under another name, or is corrupt.
     pub fn open(&self, of: &str, sealed: &Sealed) -> Result<SecretValue, VaultError> {
         let data_key = self.unwrap(of, sealed)?;
         let value = decode(&sealed.value)?;

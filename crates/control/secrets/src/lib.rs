@@ -45,7 +45,7 @@ pub enum VaultError {
     /// A key or a ciphertext is malformed.
     #[error("the data is corrupt")]
     Damaged,
-    /// The system gives no random numbers.
+    /// The system RNG failed.
     #[error("the system random number generator failed")]
     NoRandomness,
 }

@@ -34,7 +34,7 @@ impl RecoveryKey {
     /// Opens the key that a server has sealed for `asker`.
     ///
     /// # Errors
-    /// It was sealed for somebody else, or is damaged.
+    /// It was sealed for somebody else, or is corrupt.
     pub fn answered(asker: &ServerKey, sealed: &str) -> Result<Self, VaultError> {
         ClusterKey::granted(asker, &SealedClusterKey::from_text(sealed)).map(Self)
     }

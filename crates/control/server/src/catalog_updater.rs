@@ -10,24 +10,25 @@ use tokio::time::Instant;
 use crate::clock::Clock;
 use crate::leader_state::LeaderState;
 
-/// Keeps the catalog of endpoints up to date while this server leads and clients watch it.
+/// Keeps the catalog of endpoints up to date while this server is the leader and clients watch it.
 pub(crate) struct CatalogUpdater {
     group: Arc<Group>,
     leader_state: Arc<LeaderState>,
     config: Config,
     clock: Clock,
-    /// `None` while another server leads, and until a client asks for it.
+    /// `None` while another server is the leader, and until a client asks for it.
     catalog: watch::Sender<Option<Arc<EndpointCatalog>>>,
     /// The time when a client last asked for the catalog.
     last_requested: watch::Sender<Option<Instant>>,
 }
 
 impl CatalogUpdater {
-    /// The shortest time between two updates. Changes within it are sent together.
+    /// The minimum time between two updates. Changes within it are sent together.
     const MIN_INTERVAL: Duration = Duration::from_millis(10);
     /// Limits updates to this fraction (1/N) of the time.
     const DUTY_CYCLE_DIVISOR: u32 = 4;
-    /// The most answers a second that changes of endpoints may cause. The more clients watch, the less often changes are sent.
+    /// The maximum number of responses a second that changes of endpoints may cause. The more clients watch, the less often changes are
+    /// sent.
     const MAX_RESPONSES_PER_SECOND: u32 = 20_000;
     /// The time for which the catalog is kept up to date after a client last asked for it.
     const IDLE_TIMEOUT: Duration = Duration::from_secs(120);

@@ -19,7 +19,7 @@ pub struct LeaderState {
     group: Arc<Group>,
     config: Config,
     clock: Clock,
-    /// The observations; `None` while another server leads.
+    /// The observations; `None` while another server is the leader.
     seen: Arc<Mutex<Option<Observations>>>,
     /// The index of the observations, which rises with each change of them.
     observation_changes: watch::Sender<u64>,
@@ -165,7 +165,7 @@ impl LeaderState {
             observation_changes.borrow_and_update();
             let (commands, took);
             (reconciler, commands, took) = self.decide(reconciler).await;
-            // After a refusal, deciding again at once would give the same commands.
+            // After a rejection, deciding again at once would give the same commands.
             if !commands.is_empty() && self.propose_all(&mut reconciler, commands).await {
                 self.throttle(took).await;
                 continue;
@@ -190,7 +190,7 @@ impl LeaderState {
         let until = Instant::now() + time.min(Self::MAX_INTERVAL);
         while until > Instant::now() + Duration::from_millis(2) {
             tokio::time::sleep_until(until.min(Instant::now() + Self::TICK)).await;
-            // The loop ends by itself if this server no longer leads.
+            // The loop ends by itself if this server is no longer the leader.
             let _ = self.observe(Observations::listen).await;
         }
     }
@@ -201,7 +201,7 @@ impl LeaderState {
         loop {
             let responses = self.group.ask_all().await.into_iter();
             let responses =
-                responses.filter_map(|(server_info, answer)| Some((Name::new(&server_info.member.name).ok()?, server_info.votes, answer)));
+                responses.filter_map(|(info, answer)| Some((Name::new(&info.member.name).ok()?, info.votes, answer)));
             if let Some(seen) = self.seen.lock().await.as_mut() {
                 seen.survey(responses, self.clock.now());
             }

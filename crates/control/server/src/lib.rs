@@ -6,17 +6,17 @@
 //! - [`LeaderState`] does the leader's work: it receives heartbeats, and proposes what must happen next.
 //! - `catalog_updater` keeps the list of all endpoints up to date on the leader, for clients that watch them.
 //! - `http` is the API, which every server serves.
-//! - `relay` stands between a server's agents and the leader: batches, vouching, waits for plans and endpoints.
+//! - `relay` stands between a server's agents and the leader: batches, delegated keepalives, long polls for node configs and endpoints.
 //! - `monitoring` records and copies the history, and decides alerts, numbers of replicas, sizes and risks.
 //! - `acme` orders and renews the certificates of gateways.
-//! - `packages` keeps the files that programs come with.
+//! - `packages` stores and replicates the packages of workloads.
 //! - [`members`] is the list of the servers, for everyone who must find them.
 //! - `security` gives a server its identity, and writes and sends the audit log.
 //! - `secrets` gives a server access to the sealed secrets, and keeps the cluster key with the right servers.
 //! - [`restore`] makes a new cluster from a backup.
 //! - [`Server`] starts and connects all of these.
 //!
-//! # Words
+//! # Terms
 //!
 //! - **delegated node**: a node whose keepalives a server handles itself, reporting its liveness to the leader in bulk.
 

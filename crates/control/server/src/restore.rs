@@ -11,8 +11,8 @@ use crate::secrets::KeyFile;
 /// The handling of a backup's encrypted data: the secrets, and the CA private key.
 #[derive(Debug, Clone, Copy)]
 pub enum RestoreSecrets<'a> {
-    /// Open it with the `secrets.key` in the new server's directory, if that belongs to a server of the backed-up cluster.
-    /// Restoring is refused if something is sealed and there is no such key.
+    /// Open it with the `secrets.key` in the new server's directory, if that belongs to a server of the backed-up cluster. Restoring is
+    /// rejected if something is sealed and there is no such key.
     Required,
     /// Open it with this key.
     Open(&'a RecoveryKey),
@@ -23,7 +23,7 @@ pub enum RestoreSecrets<'a> {
 /// Creates the directory of a new group from a backup, as [`icefield_raft::restore`] does, and takes over its `secrets`.
 ///
 /// # Errors
-/// The backup is damaged, the directory cannot be used, or the backup's secrets cannot be opened.
+/// The backup is corrupt, the directory cannot be used, or the backup's secrets cannot be opened.
 pub fn restore(
     disk: &Arc<dyn Disk>,
     me: Member,

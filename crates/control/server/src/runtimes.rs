@@ -30,7 +30,7 @@ impl Runtimes {
         Ok(runtimes)
     }
 
-    /// Leaves all work on the present runtime. That is enough for a cluster on one machine.
+    /// Leaves all work on the current runtime. That is enough for a cluster on one machine.
     pub(crate) fn shared() -> Self {
         Self { control: Handle::current(), bulk: Handle::current(), owned: Vec::new() }
     }

@@ -97,7 +97,7 @@ pub enum StartError {
     /// The server cannot take part in the group.
     #[error(transparent)]
     Group(#[from] GroupError),
-    /// The group has refused the server.
+    /// The group has rejected the server.
     #[error("the cluster at {} did not accept this server", servers.join(", "))]
     Join {
         /// The URLs of the servers that were asked.
@@ -159,7 +159,7 @@ impl Server {
         icefield_raft::check_format(&config.data).map_err(GroupError::from)?;
         let api = own_url(&config, address)?;
         let clock = Clock::start();
-        // Separate connections keep a large message to a server from holding up heartbeats to it.
+        // Separate connections keep a large message to a server from blocking heartbeats to it.
         let options =
             HttpOptions { connect: Duration::from_secs(1), separate_connections: true, ..HttpOptions::default() };
         let (prepared, local, http) = match &config.security {
@@ -314,7 +314,7 @@ impl Server {
         self.group.name()
     }
 
-    /// Runs until `shutdown` completes, and then shuts the server down in order.
+    /// Runs until `shutdown` completes, and then shuts the server down gracefully.
     pub async fn run_until(self, shutdown: impl Future<Output = ()>) -> Result<(), ServerError> {
         let result = tokio::select! {
             () = shutdown => Ok(()),
@@ -330,7 +330,7 @@ impl Server {
         result
     }
 
-    /// Shuts the server down in order. When this returns, its port and its directory are free.
+    /// Shuts the server down gracefully. When this returns, its port and its directory are free.
     pub async fn end(mut self) {
         self.shutting_down.send_replace(true);
         // The first task to end by itself is the one that serves requests.
@@ -343,7 +343,7 @@ impl Server {
     }
 }
 
-/// Refuses plain HTTP on an address that other machines can reach.
+/// Rejects plain HTTP on an address that other machines can reach.
 fn check(security: &Security, address: SocketAddr) -> Result<(), StartError> {
     match (security, address) {
         (Security::Plain(_), SocketAddr::V4(address)) if address.ip().is_loopback() => Ok(()),

@@ -1,7 +1,7 @@
 //! The cluster's HTTP API for agents, commands and servers: the types on the wire, the table of [`operations`], and the
 //! OpenAPI document. It knows nothing of connections; the client is in `icefield-client`.
 //!
-//! All bodies are JSON. Answers carry the version of their format in `schema`. Within one version, fields are only added.
+//! All bodies are JSON. Responses carry the version of their format in `schema`. Within one version, fields are only added.
 
 mod auth;
 mod delivery;

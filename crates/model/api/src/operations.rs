@@ -1,9 +1,9 @@
 //! The table of the API's operations. Everything that servers, clients and the OpenAPI document know of an operation
 //! comes from its entry here.
 //!
-//! An entry has a summary, the types of the request and the response, the method, the operation's id, its path, the
-//! clients that may use it, and the kind of its requests, which decides how many a server accepts at once. After that
-//! come the details that few operations have, such as query parameters.
+//! An entry has a summary, the types of the request and the response, the method, the operation's ID, its path, the clients that may use
+//! it, and the kind of its requests, which decides how many a server accepts at once. After that come the details that few operations have,
+//! such as query parameters.
 //!
 //! A service or job of a namespace is `shop.web` in a path. `shop%2Fweb` works, too.
 
@@ -110,7 +110,7 @@ operations! {
     /// Stops the rebalancing.
     StopRebalance(RebalanceStop) -> RebalanceResponse =
         post("rebalance-stop", "/v1/rebalance/stop", DeployerOfAll, Write);
-    /// Lists the specs that were put in force, newest first.
+    /// Lists the specs that were applied, newest first.
     GetHistory() -> History = get("history", "/v1/history", Viewer, Read).query(READ);
     /// Returns a past spec, if it is still stored.
     GetPastSpec() -> Spec = get("past-spec", "/v1/history/{version}", Viewer, Read).query(READ);
@@ -204,7 +204,7 @@ operations! {
     ControlBaseRollout(RolloutAction) -> BaseRolloutResponse =
         post("base-rollout", "/v1/bases/{base}/rollout", DeployerOfAll, Write);
 
-    /// Returns a node's generation; 404 if it has none. Units in `icefield-known-units` are left out; then 204 means no change.
+    /// Returns a node's generation; 404 if it has none. Units in `icefield-known-units` are omitted; then 204 means no change.
     GetNodeConfig() -> Generation = get("node-config", "/v1/nodes/{node}/config", NodeOrAdmin, NodeConfig).query(WATCH).relayed();
     /// Reports a node's state. The first heartbeat registers the node.
     SendHeartbeat(Heartbeat) -> HeartbeatReply = post("heartbeat", "/v1/nodes/{node}/heartbeat", Node, Report)
@@ -262,7 +262,7 @@ operations! {
     RevokeTokens() -> UserTokens = delete("token-revoke", "/v1/tokens/{name}", Admin, Write);
     /// Gives an admin a new token, for when no admin has a valid one.
     RecoverAdmin(AdminTokenRequest) -> Done = post("admin-token", "/v1/admin-token", Server, Write);
-    /// Lists the audit log: changes and refused requests, oldest first.
+    /// Lists the audit log: changes and rejected requests, oldest first.
     GetAuditLog() -> AuditLog = get("audit", "/v1/audit", Admin, Read)
         .query(&[("after", "Only entries with a greater number.")]);
 
@@ -270,12 +270,12 @@ operations! {
     ListSecrets() -> SecretList = get("secrets", "/v1/secrets", Viewer, Read).query(READ);
     /// Sets the value of a secret.
     SetSecret(SecretRequest) -> SecretResponse = post("secret-set", "/v1/secrets", Deployer, Write);
-    /// Removes a secret; refused while services use it.
+    /// Removes a secret; rejected while services use it.
     RemoveSecret() -> SecretList = delete("secret-remove", "/v1/secrets/{name}", Deployer, Write)
         .query(&[("namespace", "Its namespace, if it has one."), ("force", "`true` to remove a secret in use.")]);
     /// Returns the credentials for one registry from a pull secret, so that the client can pull an image. It is audited.
     GetRegistryLogin(RegistryLoginRequest) -> RegistryLogin = post("registry-login", "/v1/registry-login", Deployer, Write);
-    /// Returns the values of the secrets that the node's plan names.
+    /// Returns the values of the secrets that the node's config names.
     GetNodeSecrets() -> NodeSecrets = get("node-secrets", "/v1/nodes/{node}/secrets", Node, Read)
         .query(&[("only", "Comma-separated numbers of the secret versions that the node is missing. Defaults to all.")]);
     /// Lists the addresses of all nodes, for the firewall of a node.
@@ -383,7 +383,7 @@ operations! {
     /// Evaluates Starlark files; changes nothing.
     Evaluate(EvaluateRequest) -> EvaluateResponse =
         post("evaluate", "/v1/evaluate", Deployer, Compute).body(BodySize::Part).works_for(30).changes_nothing();
-    /// Returns the caller's name and rights.
+    /// Returns the caller's name and permissions.
     GetCaller() -> CallerStatus = get("caller", "/v1/caller", Viewer, Read);
     /// Returns the ways to log in besides a token.
     GetLoginOptions() -> LoginOptions = get("login-options", "/v1/login", Anyone, Read).works_for(20);

@@ -10,7 +10,7 @@ use super::records::{self, BLOCK, Records};
 /// The beginning of the comment with the checksum.
 const COMMENT: &str = "icefield blake3 ";
 
-/// The most bytes that the headers of one entry may have. Attributes and paths need far less.
+/// The maximum number of bytes that the headers of one entry may have. Attributes and paths need far less.
 const HEADERS: usize = 4 << 20;
 
 /// Writes bytes and computes their checksum.
@@ -55,7 +55,7 @@ pub(super) fn append_checksum(archive: &mut Builder<ChecksumWriter<impl Write>>)
     archive.append(&header, record(hash).as_bytes())
 }
 
-/// Reads an archive, computes its checksum, and keeps the headers of the present entry.
+/// Reads an archive, computes its checksum, and keeps the headers of the current entry.
 pub(super) struct ChecksumReader<R> {
     from: R,
     state: Rc<RefCell<ReadState>>,
@@ -69,7 +69,7 @@ pub(super) struct ReadState {
     position: u64,
     /// True while headers are read, and not the content of an entry.
     reads_headers: bool,
-    /// The headers of the present entry, after the rest of the last block before them.
+    /// The headers of the current entry, after the rest of the last block before them.
     headers: Vec<u8>,
     /// The position at which these begin.
     start: u64,

@@ -13,8 +13,8 @@ use tar::{Builder, EntryType, Header};
 use super::attributes;
 use super::checksum::{ChecksumWriter, append_checksum};
 
-/// Writes an archive of `directories`, which nothing may change meanwhile. Each is given by its name in the archive and its path.
-/// Sockets and devices are left out.
+/// Writes an archive of `directories`, which nothing may change meanwhile. Each is given by its name in the archive and its path. Sockets
+/// and devices are omitted.
 ///
 /// # Errors
 /// A file cannot be read, or `to` cannot be written.

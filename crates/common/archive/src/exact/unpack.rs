@@ -15,7 +15,7 @@ use super::attributes;
 use super::checksum::{ReadState, ChecksumReader, read_checksum};
 use super::records::Records;
 
-/// The most bytes that the paths of all directories may have together. Their modes and times are set at the end.
+/// The maximum number of bytes that the paths of all directories may have together. Their modes and times are set at the end.
 const DIRECTORIES: usize = 256 << 20;
 
 /// The result of unpacking an exact copy.
@@ -49,7 +49,7 @@ pub enum ExactUnpackError {
     Write {
         /// The file's path in the archive.
         path: String,
-        /// The error of the system.
+        /// The I/O error.
         source: io::Error,
     },
 }
@@ -60,7 +60,7 @@ pub enum ExactUnpackError {
 /// Only root can set owners. The archive is untrusted, so setuid bits are dropped and devices are skipped.
 ///
 /// # Errors
-/// The archive is damaged, incomplete or hostile, or a file cannot be written. What is in `to` then is of no use.
+/// The archive is corrupt, incomplete or hostile, or a file cannot be written. What is in `to` then is of no use.
 pub fn unpack_exactly(
     from: impl Read,
     to: &Path,

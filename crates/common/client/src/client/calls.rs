@@ -52,12 +52,12 @@ impl Client {
         self.call(ProposeRebalance, [], request).await
     }
 
-    /// Starts to carry out a proposal.
+    /// Starts to apply a proposal.
     pub async fn rebalance_start(&self, start: &RebalanceStart) -> Result<RebalanceResponse, ClientError> {
         self.call(StartRebalance, [], start).await
     }
 
-    /// Stops the rebalancing that is under way.
+    /// Stops the rebalancing in progress.
     pub async fn rebalance_stop(&self) -> Result<RebalanceResponse, ClientError> {
         self.call(StopRebalance, [], &RebalanceStop {}).await
     }
@@ -77,7 +77,7 @@ impl Client {
         self.call(RunJob, [job], &JobRunRequest {}).await
     }
 
-    /// Returns the specs that were put in force, newest first.
+    /// Returns the specs that were applied, newest first.
     pub async fn history(&self) -> Result<History, ClientError> {
         self.call(GetHistory, [], &()).await
     }
@@ -107,7 +107,7 @@ impl Client {
         self.call(ListRollouts, [service], &()).await
     }
 
-    /// Carries out an action on the rollout of `service`.
+    /// Executes an action on the rollout of `service`.
     pub async fn rollout(&self, service: &ServiceName, action: RolloutAction) -> Result<RolloutResponse, ClientError> {
         self.call(ControlRollout, [service], &action).await
     }
@@ -122,7 +122,7 @@ impl Client {
         self.call(ListBaseRollouts, [base], &()).await
     }
 
-    /// Carries out an action on the rollout of `base`.
+    /// Executes an action on the rollout of `base`.
     pub async fn base_rollout(&self, base: &Name, action: RolloutAction) -> Result<BaseRolloutResponse, ClientError> {
         self.call(ControlBaseRollout, [base], &action).await
     }
@@ -166,7 +166,7 @@ impl Client {
         self.call(CancelVolumeMove, [], &VolumeRelease { owner: owner.clone() }).await
     }
 
-    /// Returns the systems that `node` was told to run, newest first.
+    /// Returns the systems that `node` was assigned, newest first.
     pub async fn node_history(&self, node: &Name) -> Result<NodeHistory, ClientError> {
         self.call(GetNodeHistory, [node], &()).await
     }

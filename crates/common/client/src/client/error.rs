@@ -12,7 +12,7 @@ pub enum ClientError {
         #[source]
         source: reqwest::Error,
     },
-    /// A server refused the request.
+    /// A server rejected the request.
     #[error("{0}")]
     Rejected(ErrorBody),
     /// The request cannot be written as JSON.

@@ -32,7 +32,7 @@ impl HeartbeatStream {
     /// The delay before a closed stream is reopened.
     const REOPEN_DELAY: Duration = Duration::from_secs(5);
 
-    /// Does the same as [`Client::alive`]. If the future is dropped, the stream ends, so no response is taken for that of a later heartbeat.
+    /// Like [`Client::alive`]. If the future is dropped, the stream ends, so no response is taken for that of a later heartbeat.
     ///
     /// # Errors
     /// As for [`Client::alive`].
@@ -78,7 +78,7 @@ impl HeartbeatStream {
 }
 
 impl OpenStream {
-    /// The most bytes of a response. Those in a stream have no endpoints.
+    /// The maximum size in bytes of a response. Those in a stream have no endpoints.
     const MAX_RESPONSE_BYTES: usize = 16 << 10;
 
     /// Reads the response to the last heartbeat; `None` if the stream has ended, or has anything else.

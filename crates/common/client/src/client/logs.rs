@@ -80,7 +80,7 @@ impl LogStream {
     /// Returns the next lines; `None` at the end of the log. If this is cancelled, no line is lost.
     ///
     /// # Errors
-    /// The log breaks off.
+    /// The log is interrupted.
     pub async fn next(&mut self) -> Result<Option<LogLines>, reqwest::Error> {
         let Some(chunk) = self.body.next().await.transpose()? else {
             let last = std::mem::take(&mut self.unfinished);

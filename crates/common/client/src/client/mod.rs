@@ -43,7 +43,7 @@ pub struct Client {
     http: Http,
     /// The user's token.
     token: Option<Arc<str>>,
-    /// The keyring that is kept up to date with the trust settings from answers.
+    /// The keyring that is kept up to date with the trust settings from responses.
     trust_keyring: Option<Keyring>,
     /// The CA that the token names, if removed servers must be recognised without a keyring.
     authority: Option<Fingerprint>,
@@ -55,7 +55,7 @@ pub struct Client {
     servers: Arc<RwLock<Arc<[String]>>>,
     /// True if `servers` is replaced by all servers that the keyring knows, and not limited to those that the user has named.
     discovers_servers: bool,
-    /// The index of the server that answered last. The next request goes there first.
+    /// The index of the server that responded last. The next request goes there first.
     preferred: Arc<AtomicUsize>,
     /// True if the client sticks to its server, even if that is not the leader.
     is_pinned: bool,

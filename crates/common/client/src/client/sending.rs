@@ -18,7 +18,7 @@ use crate::body::{MAX_ERROR_BYTES, read_body};
 use crate::keyring::without_removed;
 
 impl Client {
-    /// Carries out an operation. `path` has the values of the parameters in the operation's path.
+    /// Executes an operation. `path` has the values of the parameters in the operation's path.
     pub async fn call<O, const N: usize>(
         &self,
         operation: O,
@@ -81,7 +81,7 @@ impl Client {
     /// Proxies a request to the first reachable server, and returns its response unchanged.
     ///
     /// # Errors
-    /// No server answers.
+    /// No server responds.
     pub async fn forward(&self, method: reqwest::Method, path: &str, body: Bytes) -> Result<Response, ClientError> {
         self.discover().await.map_err(|attempt| attempt.error)?;
         let servers = self.servers();
@@ -113,7 +113,7 @@ impl Client {
 
     /// Reads the body of a response.
     pub(super) async fn whole(response: Response) -> Result<Bytes, reqwest::Error> {
-        /// The most bytes of a response: several times the size of the largest fleet's status.
+        /// The maximum size in bytes of a response: several times the size of the largest fleet's status.
         const MAX_RESPONSE_BYTES: usize = 512 << 20;
         read_body(response, MAX_RESPONSE_BYTES).await
     }
@@ -182,8 +182,8 @@ impl Client {
                     if !source.is_connect() || may_be_slow {
                         policy = RetryPolicy::After(None);
                     }
-                    // A refusal is kept as the error: it may explain that the other servers are gone.
-                    // So is the failure of a server that is there.
+                    // A rejection is kept as the error: it may explain that the other servers are gone. So is the failure of a server that
+                    // is there.
                     let says_less = super::error::is_absent(&source) && last.as_ref().is_some_and(ClientError::is_busy);
                     if !says_less && !matches!(last, Some(ClientError::Rejected(_))) {
                         last = Some(lost(source));
@@ -228,7 +228,7 @@ fn leader(response: &Response, servers: &[String]) -> Option<usize> {
     servers.iter().position(|server| server == leader)
 }
 
-/// The error of a request that no server has answered.
+/// The error of a request that no server has responded.
 pub(super) struct FailedAttempt {
     pub(super) error: ClientError,
     policy: RetryPolicy,

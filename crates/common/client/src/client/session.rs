@@ -31,7 +31,7 @@ pub enum SessionError {
     /// The connection was lost, or a server has closed it.
     #[error("lost the connection to the replica")]
     Lost(#[from] hyper::Error),
-    /// The agent refused a request of the session.
+    /// The agent rejected a request of the session.
     #[error("{0}")]
     Refused(String),
 }
@@ -88,7 +88,7 @@ impl Session {
         Ok(body.into_data_stream().map_err(SessionError::from))
     }
 
-    /// Sends the standard input of the session's command. It ends with the stream, unless that fails.
+    /// Sends the stdin of the session's command. It ends with the stream, unless that fails.
     pub async fn write<S, E>(&self, input: S) -> Result<(), SessionError>
     where
         S: Stream<Item = Result<Bytes, E>> + Send + 'static,

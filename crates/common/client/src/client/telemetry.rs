@@ -21,7 +21,7 @@ use super::{Client, ClientError};
 /// The source of metrics.
 #[derive(Debug, Clone, Copy)]
 pub enum MetricsOf<'a> {
-    /// The first server that answers.
+    /// The first server that responds.
     Server,
     /// A node and its replicas.
     Node(&'a Name),
@@ -84,8 +84,8 @@ impl Client {
         self.send_json(self.prepare(Apply, [], request)?.placing(&request.spec).within(parent)).await
     }
 
-    /// Does the same as [`Self::node_config`], and also returns the spans of the replicas. The generation lacks the units that `known`
-    /// names; see [`Generation::known_units`]. It is `None` if there is no other one than `after`.
+    /// Like [`Self::node_config`], and also returns the spans of the replicas. The generation lacks the units that `known` names; see
+    /// [`Generation::known_units`]. It is `None` if there is no other one than `after`.
     pub async fn traced_plan(
         &self,
         node: &Name,

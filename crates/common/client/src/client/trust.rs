@@ -22,7 +22,7 @@ impl Client {
         self.call(GetTrust, [], &()).await
     }
 
-    /// Asks for this machine's first certificate.
+    /// Requests this machine's first certificate.
     pub async fn enroll(&self, request: &EnrollRequest) -> Result<EnrollResponse, ClientError> {
         self.call(Enroll, [], request).await
     }
@@ -57,12 +57,12 @@ impl Client {
         self.call(RevokeJoinToken, [&id], &()).await
     }
 
-    /// Returns the tokens of users and programs.
+    /// Returns the tokens of users and API clients.
     pub async fn tokens(&self) -> Result<UserTokens, ClientError> {
         self.call(ListTokens, [], &()).await
     }
 
-    /// Registers the token of a user or a program.
+    /// Registers the token of a user or an API client.
     pub async fn create_token(&self, request: &UserTokenRequest) -> Result<UserTokens, ClientError> {
         self.call(CreateToken, [], request).await
     }

@@ -70,7 +70,7 @@ impl IdentityDirectory {
         }
     }
 
-    /// Returns the path of the file with the id of the token that the machine joined with.
+    /// Returns the path of the file with the ID of the token that the machine joined with.
     fn joined(&self) -> PathBuf {
         self.path.join("joined-with")
     }
@@ -80,7 +80,7 @@ impl IdentityDirectory {
         read(&self.joined()).is_ok_and(|text| text.is_some_and(|text| text.trim().parse() == Ok(token)))
     }
 
-    /// Records the id of the token that the identity was issued for.
+    /// Records the ID of the token that the identity was issued for.
     pub(super) fn note_token(&self, token: TokenId) -> Result<(), IdentityError> {
         let path = self.joined();
         write_private(&path, format!("{token}\n").as_bytes()).map_err(|source| IdentityError::Io { path, source })
@@ -98,8 +98,8 @@ impl IdentityDirectory {
         self.path.join("servers.json")
     }
 
-    /// Reads a list that the cluster sends again at the first contact. So a damaged file is ignored and does not keep
-    /// the machine from starting.
+    /// Reads a list that the cluster sends again at the first contact. So a corrupt file is ignored and does not keep the machine from
+    /// starting.
     fn load_list<T: DeserializeOwned + Default>(path: &Path) -> Result<T, IdentityError> {
         let Some(text) = read(path)? else { return Ok(T::default()) };
         Ok(serde_json::from_str(&text).unwrap_or_else(|error| {
@@ -111,7 +111,7 @@ impl IdentityDirectory {
     /// Reads the stored identity; `None` if there is none yet.
     ///
     /// # Errors
-    /// A file cannot be read, or is damaged.
+    /// A file cannot be read, or is corrupt.
     pub fn load(&self) -> Result<Option<KeyringContent>, IdentityError> {
         let identity = self.identity();
         let bundle = self.bundle();

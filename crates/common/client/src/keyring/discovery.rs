@@ -18,12 +18,12 @@ use crate::{Http, HttpOptions};
 const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Keyring {
-    /// Asks all known servers which servers the cluster has and which were removed. Remembers the former, and refuses
-    /// the latter from then on. A removed server would not report its own removal, and it could be the first to get the next request.
+    /// Asks all known servers which servers the cluster has and which were removed. Remembers the former, and rejects the latter from then
+    /// on. A removed server would not report its own removal, and it could be the first to get the next request.
     ///
     /// `named` are the URLs that the user gave. [`DiscoveryResult`] describes how the responses are combined.
     ///
-    /// Returns the URLs of all servers that may be asked now, beginning with those that have answered.
+    /// Returns the URLs of all servers that may be asked now, beginning with those that have responded.
     ///
     /// # Errors
     /// A majority have certificates that are not trusted here, because the cluster has another CA by now.
@@ -51,7 +51,7 @@ impl ServerDiscovery for Keyring {
 
     async fn ask(&self, servers: &[String], quorum: usize) -> Result<Vec<ServerList>, reqwest::Error> {
         let content = self.content();
-        // Servers that are refused are asked, too, because a false server may have reported their removal.
+        // Servers that are rejected are asked, too, because a rogue server may have reported their removal.
         let everyone = SharedPolicy::default();
         let tls = client_config_with(&content.bundle, content.credential.as_ref(), ExpectedPeer::Server, everyone);
         let is_known =

@@ -26,8 +26,8 @@ pub trait ServerDiscovery: Sync {
     /// The error if no response can be trusted.
     type Error: Display;
 
-    /// Returns the responses of all `servers` (URLs) that answer in time, the fastest first. Once `quorum` have answered,
-    /// it need not wait for the others if the responses contain nothing new.
+    /// Returns the responses of all `servers` (URLs) that response in time, the fastest first. Once `quorum` have responded, it need not
+    /// wait for the others if the responses contain nothing new.
     fn ask(&self, servers: &[String], quorum: usize)
     -> impl Future<Output = Result<Vec<ServerList>, Self::Error>> + Send;
 }
@@ -35,16 +35,16 @@ pub trait ServerDiscovery: Sync {
 /// The membership of a cluster, combined from its servers' responses.
 #[derive(Debug)]
 pub struct DiscoveryResult {
-    /// The URLs of the servers that have answered, the fastest first.
+    /// The URLs of the servers that have responded, the fastest first.
     pub answered: Vec<String>,
     /// True if enough servers have answered: a majority of the known ones, or a majority of the servers on one list that
     /// all answer with this list.
     pub has_quorum: bool,
-    /// The servers that this majority names. If fewer have answered, the servers that all responses name.
+    /// The servers that this majority names. If fewer have responded, the servers that all responses name.
     pub servers: Vec<KnownServer>,
     /// The log index of the last change of servers that `servers` includes.
     pub as_of: LogIndex,
-    /// The URLs of the servers that any answer names. A false server may have made them up.
+    /// The URLs of the servers that any response names. A rogue server may have made them up.
     pub mentioned: BTreeSet<String>,
     /// The number of responses that is enough.
     quorum: usize,
@@ -53,8 +53,8 @@ pub struct DiscoveryResult {
 }
 
 impl DiscoveryResult {
-    /// Asks all servers that a machine knows. `named` are the URLs that its user gave. They are asked if no servers are
-    /// `known`, or if none of the known ones answers.
+    /// Asks all servers that a machine knows. `named` are the URLs that its user gave. They are asked if no servers are `known`, or if none
+    /// of the known ones responds.
     ///
     /// # Errors
     /// No response can be trusted.
@@ -70,7 +70,7 @@ impl DiscoveryResult {
         Self::of_some(asked, &urls, count, named).await
     }
 
-    /// Asks the servers with the URLs `known`, or `others` if none of those answers.
+    /// Asks the servers with the URLs `known`, or `others` if none of those responds.
     ///
     /// # Errors
     /// No response can be trusted.
@@ -78,7 +78,7 @@ impl DiscoveryResult {
         Self::of_some(asked, known, known.len(), others).await
     }
 
-    /// Asks the servers with the URLs `known`, or `others` if none of those answers. A majority of `count` servers is enough.
+    /// Asks the servers with the URLs `known`, or `others` if none of those responds. A majority of `count` servers is enough.
     ///
     /// # Errors
     /// No response can be trusted.
@@ -94,8 +94,8 @@ impl DiscoveryResult {
             let others: Vec<String> = others.iter().filter(|url| !known.contains(url)).cloned().collect();
             return Ok(Self::count(first_per_server(asked.ask(&others, others.len()).await?), quorum));
         }
-        // Most of the known servers may have been replaced since, or never have existed: a false server may have named
-        // them. They never answer, so a majority of the current servers is enough.
+        // Most of the known servers may have been replaced since, or never have existed: a rogue server may have named them. They never
+        // answer, so a majority of the current servers is enough.
         match confirmed(&responses) {
             Some((servers, own_majority)) if responses.len() < quorum => {
                 let answered = responses.iter().map(|response| response.from.clone()).collect();
@@ -121,22 +121,22 @@ impl DiscoveryResult {
 
     /// Returns the servers to remember from now on. `known` are those remembered so far.
     ///
-    /// If fewer than a majority have answered, no server is forgotten. But servers that all responses name are added, so
-    /// that a machine that was away while most servers were replaced still finds the cluster.
+    /// If fewer than a quorum have responded, no server is forgotten. But servers that all responses name are added, so that a machine that
+    /// was away while most servers were replaced still finds the cluster.
     pub fn remembered(&self, known: &[KnownServer]) -> Vec<KnownServer> {
         let servers = if self.has_quorum { self.servers.clone() } else { joined(known, &self.servers) };
         // An empty list would leave no server to ask.
         if servers.is_empty() { known.to_vec() } else { servers }
     }
 
-    /// Returns the revoked certificates to refuse from now on. `known` are those refused so far. They change only if
-    /// enough servers have answered.
+    /// Returns the revoked certificates to reject from now on. `known` are those rejected so far. They change only if enough servers have
+    /// responded.
     pub(super) fn refused(&self, known: &Revocations) -> Revocations {
         if self.has_quorum { agreed(known, &self.revoked, self.quorum) } else { known.clone() }
     }
 }
 
-/// Returns the URLs of `named` that at least `quorum` of the `responses` list, or at which a listed server has answered.
+/// Returns the URLs of `named` that at least `quorum` of the `responses` list, or at which a listed server has responded.
 pub(super) fn member_urls(responses: Vec<ServerList>, named: &[String], quorum: usize) -> Vec<String> {
     let responses = first_per_server(responses);
     let lists: Vec<&[KnownServer]> = responses.iter().map(|response| usable(&response.servers)).collect();
@@ -148,7 +148,7 @@ pub(super) fn member_urls(responses: Vec<ServerList>, named: &[String], quorum: 
     named.iter().filter(is_member).cloned().collect()
 }
 
-/// Keeps only the first response of each server. A false server could name many URLs and answer at all of them.
+/// Keeps only the first response of each server. A rogue server could name many URLs and answer at all of them.
 fn first_per_server(mut responses: Vec<ServerList>) -> Vec<ServerList> {
     let mut names = BTreeSet::new();
     responses.retain(|response| names.insert(response.name.clone()));
@@ -172,7 +172,7 @@ fn majority(servers: &[KnownServer]) -> usize {
     (servers.len() / 2 + 1).max(2)
 }
 
-/// Limits a server's list to the longest plausible length, because a false server may send any.
+/// Limits a server's list to the longest plausible length, because a rogue server may send any.
 fn usable(servers: &[KnownServer]) -> &[KnownServer] {
     &servers[..servers.len().min(KnownServer::MAX_COUNT)]
 }
@@ -269,7 +269,7 @@ mod tests {
         assert_eq!(confirmed(&[&answer("s9", &servers(&["s9"]), 9)]), None, "it names itself");
     }
 
-    /// A false server that answers at every URL.
+    /// A rogue server that answers at every URL.
     struct RogueServer(Vec<KnownServer>);
 
     impl ServerDiscovery for RogueServer {
@@ -299,7 +299,7 @@ mod tests {
         }
     }
 
-    /// Servers that answer at the first address of their name. All others are down.
+    /// Servers that response at the first address of their name. All others are down.
     struct FakeServers(Vec<ServerList>);
 
     impl ServerDiscovery for FakeServers {

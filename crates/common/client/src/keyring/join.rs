@@ -29,7 +29,7 @@ pub enum JoinError {
     /// A key or a certificate cannot be made or used.
     #[error(transparent)]
     Pki(#[from] PkiError),
-    /// The cluster has refused the machine.
+    /// The cluster has rejected the machine.
     #[error("cannot join the cluster at {}", servers.join(", "))]
     Refused {
         /// The servers that were asked.
@@ -73,7 +73,7 @@ pub async fn join(
     token: &JoinToken,
     JoiningMachine { identity, facts }: JoiningMachine,
 ) -> Result<KeyringContent, JoinError> {
-    // A damaged identity must not keep the machine from joining.
+    // A corrupt identity must not keep the machine from joining.
     let former = directory.load().ok().flatten().and_then(|content| content.credential);
     if let Some(identity) = identity.clone()
         && let Some(found) = former.as_ref().map(Credential::identity).filter(|found| **found != identity)

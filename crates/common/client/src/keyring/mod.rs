@@ -50,7 +50,7 @@ pub struct KeyringContent {
     pub bundle: Bundle,
     /// The process's certificate and private key, if it has them.
     pub credential: Option<Credential>,
-    /// The rules for refusing otherwise valid certificates.
+    /// The rules for rejecting otherwise valid certificates.
     pub policy: PeerPolicy,
     /// The cluster's servers by name, as a majority of them last reported; empty before the first [`Keyring::discover`].
     pub servers: Vec<KnownServer>,
@@ -127,7 +127,7 @@ impl Keyring {
         }
     }
 
-    /// Replaces the rules for refusing certificates. Existing connections are not affected.
+    /// Replaces the rules for rejecting certificates. Existing connections are not affected.
     pub fn set_policy(&self, policy: PeerPolicy) {
         let mut content = self.inner.content.write();
         self.inner.policy.set(policy.clone());
@@ -165,8 +165,8 @@ impl Keyring {
         self.inner.content.read().bundle.contains(authority)
     }
 
-    /// Returns the identity of a client from its certificate chain, which TLS has verified with
-    /// [`Keyring::server_config`]; `None` if the certificate is refused.
+    /// Returns the identity of a client from its certificate chain, which TLS has verified with [`Keyring::server_config`]; `None` if the
+    /// certificate is rejected.
     pub fn member(&self, shown: &Chain) -> Option<Identity> {
         if !self.trusts(shown.authority()) {
             return None;

@@ -33,7 +33,7 @@ impl CertRenewer {
     /// The minimum and maximum backoff.
     const BACKOFF: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(60));
 
-    /// Does the same as [`Self::run`], but begins only after `delay`, unless the machine needs something from the cluster earlier.
+    /// Like [`Self::run`], but begins only after `delay`, unless the machine needs something from the cluster earlier.
     pub async fn run_after(mut self, delay: impl Future<Output = ()>) {
         let content = self.keyring.content();
         let revoked = &content.policy.revoked;

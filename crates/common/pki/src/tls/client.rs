@@ -29,7 +29,7 @@ pub fn client_config(bundle: &Bundle, credential: Option<&Credential>, expect: E
     client_config_with(bundle, credential, expect, SharedPolicy::default())
 }
 
-/// Returns the same configuration as [`client_config`], which also refuses the certificates that `policy` refuses.
+/// Returns the same configuration as [`client_config`], which also rejects the certificates that `policy` rejects.
 pub fn client_config_with(
     bundle: &Bundle,
     credential: Option<&Credential>,

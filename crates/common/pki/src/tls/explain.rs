@@ -3,7 +3,7 @@ use std::io;
 
 use rustls::{AlertDescription, CertificateError};
 
-/// Returns the reason in plain words if an error of an HTTP client or of TLS comes from a refused certificate; `None` otherwise.
+/// Returns the reason in plain words if an error of an HTTP client or of TLS comes from a rejected certificate; `None` otherwise.
 ///
 /// The messages of TLS itself need an expert: "invalid peer certificate: UnknownIssuer".
 pub fn explain(error: &(dyn Error + 'static)) -> Option<String> {

@@ -7,9 +7,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::InvalidToken;
 use super::text::{decode, encode};
 
-/// The id of a token: eight random letters and digits. It is not a secret.
+/// The ID of a token: eight random letters and digits. It is not a secret.
 ///
-/// Two tokens of a cluster could have the same id (the chance is one in 10¹² for each pair), so refuse a new token whose id is taken.
+/// Two tokens of a cluster could have the same ID (the chance is one in 10¹² for each pair), so reject a new token whose ID is taken.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TokenId([u8; Self::LEN]);
 

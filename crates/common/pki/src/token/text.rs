@@ -4,7 +4,7 @@ use data_encoding::BASE32_NOPAD_NOCASE as BASE32;
 
 use super::{InvalidToken, Join, TokenId, TokenKind, User};
 
-/// The length in bytes of the checksum, which distinguishes a damaged token from an unknown one.
+/// The length in bytes of the checksum, which distinguishes a corrupt token from an unknown one.
 const CHECK_LEN: usize = 5;
 /// The longest text that is decoded, in bytes. No token is as long.
 const MAX_LEN: usize = 256;

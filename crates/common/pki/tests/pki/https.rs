@@ -28,7 +28,7 @@ async fn serve(config: Arc<ServerConfig>) -> String {
             let (tcp, _) = listener.accept().await.unwrap();
             let acceptor = TlsAcceptor::from(config.clone());
             tokio::spawn(async move {
-                // The client reports a refused handshake.
+                // The client reports a rejected handshake.
                 let Ok(tls) = acceptor.accept(tcp).await else { return };
                 let peer = tls.get_ref().1.peer_certificates().map(|chain| Identity::of(&chain[0]).unwrap());
                 let peer = peer.map_or("nobody".to_owned(), |identity| identity.to_string());

@@ -15,7 +15,7 @@ const SERVICE: &str = r#"cluster="$cluster",namespace="$namespace",service="$ser
 /// A chart: its title, its unit, and its lines, each with a legend and a query.
 type Panel = (&'static str, &'static str, Vec<(&'static str, String)>);
 
-/// Returns the dashboards of a cluster, of a service, and of all objectives.
+/// Returns the dashboards of a cluster, of a service, and of all SLOs.
 pub fn grafana_dashboards(spec: &Spec) -> Vec<NamedText> {
     let declared = spec.services.values().filter_map(|service| service.metrics.as_ref()?.request_metric.as_deref());
     let names: BTreeSet<&str> = declared.chain(MetricsEndpoint::REQUEST_METRICS).collect();

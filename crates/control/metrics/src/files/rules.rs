@@ -158,12 +158,12 @@ spec:
     }
 }
 
-/// Returns a file of recording and alerting rules for each objective.
+/// Returns a file of recording and alerting rules for each SLO.
 pub fn prometheus_rules(spec: &Spec) -> Vec<NamedText> {
     objectives(spec).map(|declared| (declared.path(), declared.rules())).collect()
 }
 
-/// Returns a file in OpenSLO v1 for each objective.
+/// Returns a file in OpenSLO v1 for each SLO.
 pub fn openslo(spec: &Spec) -> Vec<NamedText> {
     objectives(spec).map(|declared| (declared.path(), declared.openslo())).collect()
 }

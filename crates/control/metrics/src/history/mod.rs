@@ -37,7 +37,7 @@ const BLOCKS: TableDefinition<'_, u64, Vec<Interval>> = TableDefinition::new("bl
 pub const HALF_HOUR: u32 = 1_800;
 /// The seconds of a coarse block.
 pub const DAY: u32 = 86_400;
-/// The most columns of a chunk.
+/// The maximum number of columns of a chunk.
 const COLUMNS: usize = 160;
 
 /// The kinds of blocks. The key of a block has its tier in the upper half, and the time of its start in the lower one.
@@ -297,7 +297,7 @@ impl Tables<'_> {
     }
 }
 
-/// Returns a chunk; `None` if there is none, or it is damaged.
+/// Returns a chunk; `None` if there is none, or it is corrupt.
 fn chunk(
     chunks: &impl ReadableTable<(u64, &'static str), &'static [u8]>,
     key: u64,

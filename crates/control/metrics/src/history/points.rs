@@ -1,7 +1,7 @@
 use std::collections::BTreeMap;
 use std::io;
 
-/// The time of a point in seconds since 1970, and the number of seconds from then on that it covers.
+/// The time of a point in Unix seconds, and the number of seconds from then on that it covers.
 pub type Interval = (u32, u32);
 
 /// The measurements of one subject, as a table.
@@ -102,7 +102,7 @@ impl Points {
         Ok([&[COMPRESSED], &zstd::bulk::compress(&bytes[1..], 1)?[..]].concat())
     }
 
-    /// Reads a chunk; `None` if it is damaged.
+    /// Reads a chunk; `None` if it is corrupt.
     pub fn decode(chunk: &[u8]) -> Option<Self> {
         /// The largest chunk after decompression, in bytes.
         const MAX_CHUNK_BYTES: usize = 16 << 20;

@@ -67,7 +67,7 @@ fn a_file_of_something_else_is_damage() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(12))]
 
-    /// Whichever server leads, and whenever they compact and copy, all end up with each point once.
+    /// Whichever server is the leader, and whenever they compact and copy, all end up with each point once.
     #[test]
     fn servers_end_up_with_the_same_history(steps in prop::collection::vec((0..3_usize, 0..3_usize, 0..3_usize, 1..9_u8), 1..16)) {
         let directory = tempfile::tempdir().unwrap();

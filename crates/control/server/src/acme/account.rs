@@ -16,7 +16,7 @@ use super::{AcmeError, load, store};
 use crate::http::App;
 use crate::monitoring::ExternalError;
 
-/// The largest answer of a CA, in bytes. A chain of certificates has about 4 KiB.
+/// The largest response of a CA, in bytes. A chain of certificates has about 4 KiB.
 const MAX_RESPONSE_BYTES: usize = 16 << 10;
 
 /// Returns the account for a CA and a contact address, and registers one if there is none.

@@ -26,7 +26,7 @@ use crate::monitoring::{ExternalError, add_event, secret, set_findings};
 /// The initial backoff for a host name. It quadruples with each failure, which stays within Let's Encrypt's limit of five failures an hour.
 const MIN_BACKOFF: Duration = Duration::from_secs(60);
 const MAX_BACKOFF: Duration = Duration::from_secs(4 * 3_600);
-/// The most host names that are ordered together.
+/// The maximum number of host names that are ordered together.
 const BATCH: usize = 10;
 
 /// The reason why a certificate was not issued.

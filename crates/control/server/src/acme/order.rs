@@ -13,7 +13,7 @@ use crate::monitoring::{ExternalError, run_program};
 
 /// The timeout for the DNS hook, which waits for the record to propagate.
 const DNS_HOOK_TIMEOUT: Duration = Duration::from_secs(300);
-/// The longest wait for each of a CA's decisions.
+/// The maximum wait for each of a CA's decisions.
 const POLLING: RetryPolicy = RetryPolicy::new().timeout(Duration::from_secs(90));
 
 /// An ACME order for one host name. Each has its own, so that a name that fails validation does not block the others.

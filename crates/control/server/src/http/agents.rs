@@ -20,8 +20,8 @@ use super::response::Streaming;
 
 /// A client that calls a node's agent on behalf of users.
 ///
-/// A node may be compromised. So only the requested content of its responses is passed on: a log as plain text, or a
-/// value of the expected type. The status, the headers and the redirects of its responses are not.
+/// A node may be compromised. So only the requested content of its responses is forwarded: a log as plain text, or a value of the expected
+/// type. The status, the headers and the redirects of its responses are not.
 pub(crate) struct AgentClient {
     node: Name,
     url: AgentUrl,
@@ -163,7 +163,7 @@ impl AgentClient {
     }
 }
 
-/// Reads a response up to `max` bytes. Returns `None` if it takes longer than `time_limit`, or breaks off.
+/// Reads a response up to `max` bytes. Returns `None` if it takes longer than `time_limit`, or is interrupted.
 async fn read(answer: reqwest::Response, max: usize, time_limit: Duration) -> Option<Bytes> {
     tokio::time::timeout(time_limit, read_body(answer, max)).await.ok()?.ok()
 }

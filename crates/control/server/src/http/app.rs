@@ -58,7 +58,7 @@ pub(crate) struct App {
     pub(crate) packages: Arc<PackageReplicator>,
     /// The HTTP client for the other servers.
     pub(crate) http: Http,
-    /// Limits the entries about refused requests in the audit log.
+    /// Limits the entries about rejected requests in the audit log.
     pub(crate) throttle: parking_lot::Mutex<RejectionThrottle>,
     /// Limits the entries in the Raft log that each machine causes by reporting its certificate.
     pub(crate) renewal_limits: parking_lot::Mutex<RateLimits<Identity>>,
@@ -92,7 +92,7 @@ pub(crate) struct App {
     pub(crate) admission: Admission,
     /// Limits the memory for parsed request bodies.
     pub(crate) parse_memory: ParseMemory,
-    /// Keeps requests that all agents send at once from holding up Raft.
+    /// Keeps requests that all agents send at once from blocking Raft.
     pub(crate) compute_limit: ComputeLimit,
     /// The same for reports. They have separate permits, so that lease renewals do not queue behind node configs.
     pub(crate) report_limit: ComputeLimit,
@@ -137,7 +137,7 @@ impl App {
 
     /// Returns true if the group has a server of this name.
     pub(crate) fn is_member(&self, name: &Name) -> bool {
-        self.group.member_infos().iter().any(|server_info| server_info.member.name == name.as_str())
+        self.group.member_infos().iter().any(|info| info.member.name == name.as_str())
     }
 
     /// Writes an entry into the audit log for a request that changes nothing else in the state.
@@ -150,8 +150,7 @@ impl App {
         settle(self.offer(write, command).await?)
     }
 
-    /// Does the same for a command that `prepare` makes from the state. `prepare` is not called if the request was
-    /// carried out before.
+    /// Does the same for a command that `prepare` makes from the state. `prepare` is not called if the request was executed before.
     pub(crate) async fn prepare_change<F>(
         &self,
         write: &Write,
@@ -173,9 +172,8 @@ impl App {
         let mut author = write.author();
         if let Some(author) = &mut author {
             let state = self.group.state().await;
-            // The state checks this again, because it may change in between. The check here refuses the command before
-            // it is replicated. A request that was carried out before gets its first response. Looking for that is
-            // expensive, so it comes last.
+            // The state checks this again, because it may change in between. The check here rejects the command before it is replicated. A
+            // request that was executed before gets its first response. Looking for that is expensive, so it comes last.
             if let Err(rejection) = state.check_author(&command, author)
                 && state.requests.outcome(&request).is_none()
             {
@@ -203,7 +201,7 @@ impl App {
     /// Returns the timestamp for a request that arrives now.
     async fn date(&self) -> Timestamp {
         let now = self.clock.now();
-        // If this server does not lead, the command is refused anyway.
+        // If this server is not the leader, the command is rejected anyway.
         let Leader::Me(term) = *self.group.leader().borrow() else { return now };
         let dates = || self.request_clock.lock();
         let date = dates().date(term, now);
@@ -216,7 +214,7 @@ impl App {
         }
     }
 
-    /// Returns the outcome of a request if it was carried out before.
+    /// Returns the outcome of a request if it was executed before.
     pub(crate) fn previous_outcome(&self, write: &Write, state: &State) -> Option<Applied> {
         state.requests.outcome(&write.request(self.clock.now()))
     }
@@ -235,11 +233,11 @@ impl App {
             Leader::Other(member) => Some(member.name.clone()),
             Leader::Me(_) => Some(self.group.name().to_owned()),
         };
-        let status = |server_info: MemberInfo| ServerStatus {
-            leader: leader.as_ref() == Some(&server_info.member.name),
-            voter: server_info.votes,
-            name: server_info.member.name,
-            api: server_info.member.api,
+        let status = |info: MemberInfo| ServerStatus {
+            leader: leader.as_ref() == Some(&info.member.name),
+            voter: info.votes,
+            name: info.member.name,
+            api: info.member.api,
         };
         let servers = self.group.member_infos().into_iter().map(status).collect();
         view::Group { api: self.api.clone(), leader, servers }
@@ -253,8 +251,7 @@ impl App {
             .ok_or_else(ApiError::not_leader)
     }
 
-    /// Computes something from the state and the observations of the nodes, which are `None` if this server does not
-    /// lead.
+    /// Computes something from the state and the observations of the nodes, which are `None` if this server is not the leader.
     pub(crate) async fn look<T: Send + 'static>(
         &self,
         state: Arc<State>,
@@ -297,7 +294,7 @@ pub(crate) fn settle(applied: Applied) -> Result<StateVersion, ApiError> {
     }
 }
 
-/// Refuses a plan that no longer matches what would happen.
+/// Rejects a plan that no longer matches what would happen.
 pub(crate) fn outdated(what: &str, details: Vec<String>) -> ApiError {
     let message = format!("the plan is out of date: {what} since it was created; nothing was changed, plan again");
     ErrorBody { code: ErrorCode::PlanOutdated, message, details }.into()

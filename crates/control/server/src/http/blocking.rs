@@ -7,7 +7,7 @@ use tokio::task::block_in_place;
 
 use super::error::ApiError;
 
-/// Runs a long computation on a thread where it does not hold up other tasks.
+/// Runs a long computation on a thread where it does not block other tasks.
 pub(crate) async fn blocking<T: Send + 'static>(compute: impl FnOnce() -> T + Send + 'static) -> Result<T, ApiError> {
     icefield_raft::blocking(compute).await.map_err(|error| {
         tracing::error!(%error, "cannot compute a response; this is a bug in Icefield");

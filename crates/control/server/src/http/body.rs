@@ -13,11 +13,10 @@ use super::error::ApiError;
 use super::fairness::compute_limit::ComputeLimit;
 use super::limits::{BODY_IDLE_TIMEOUT, BODY_TIMEOUT};
 
-/// The size in bytes above which a body is parsed on another thread, because that would hold up other tasks.
+/// The size in bytes above which a body is parsed on another thread, because that would block other tasks.
 const LARGE: usize = 256 << 10;
 
-/// Reads a request's whole body. Whenever more of it arrives, `hold` gets the number of bytes so far, and may refuse
-/// them.
+/// Reads a request's whole body. Whenever more of it arrives, `hold` gets the number of bytes so far, and may reject them.
 pub(crate) async fn read(
     body: Body,
     limit: usize,

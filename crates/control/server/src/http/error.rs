@@ -61,8 +61,7 @@ impl ApiError {
         Self { body, retry: Some(NOT_APPLIED) }
     }
 
-    /// Refuses a request because there has been no leader for a while. `unreachable` are the servers that did not answer
-    /// this one.
+    /// Rejects a request because there has been no leader for a while. `unreachable` are the servers that did not answer this one.
     pub(crate) fn leaderless(unreachable: &[String]) -> Self {
         let mut failure = Self::not_leader();
         if !unreachable.is_empty() {
@@ -75,7 +74,7 @@ impl ApiError {
         failure
     }
 
-    /// Reports that the request may or may not have been carried out. `conditions` are the known problems of servers.
+    /// Reports that the request may or may not have been executed. `conditions` are the known problems of servers.
     pub(crate) fn unknown(conditions: &[NodeCondition]) -> Self {
         let why = match conditions {
             [] => "quorum may be lost".to_owned(),
@@ -104,7 +103,7 @@ pub(crate) fn is_retryable(headers: &HeaderMap) -> bool {
     headers.contains_key(RETRY)
 }
 
-/// Returns true if the request may be sent again, but may have been carried out already.
+/// Returns true if the request may be sent again, but may have been executed already.
 pub(crate) fn is_maybe_applied(headers: &HeaderMap) -> bool {
     headers.get(RETRY) == Some(&MAYBE_APPLIED)
 }

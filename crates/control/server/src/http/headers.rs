@@ -13,5 +13,5 @@ pub(crate) const PEER: HeaderName = HeaderName::from_static("icefield-peer");
 /// The header with the span that a request is a part of.
 pub(crate) const TRACE: HeaderName = HeaderName::from_static(TraceParent::HEADER);
 
-/// The header of a node's plan with the spans of its replicas.
+/// The header of a node's config with the spans of its replicas.
 pub(crate) const TRACES_OF_REPLICAS: HeaderName = HeaderName::from_static(TraceParent::OF_REPLICAS);

@@ -53,11 +53,11 @@ pub(crate) const RESPONSE_MEMORY_PER_CLIENT: usize = 8 << 20;
 /// The minimum charge for an unread response, in bytes.
 pub(crate) const MIN_RESPONSE_CHARGE: usize = 4 << 10;
 
-/// The maximum size of a response, in bytes, that is read from another server to its end before it is passed on, so that
-/// the connection to that server is free again.
+/// The maximum size of a response, in bytes, that is read from another server to its end before it is forwarded, so that the connection to
+/// that server is free again.
 pub(crate) const MAX_BUFFERED_RESPONSE: u64 = 256 << 10;
 
-/// The time after which a client may repeat a refused request, in seconds.
+/// The time after which a client may repeat a rejected request, in seconds.
 pub(crate) const RETRY_AFTER: u32 = 1;
 
 /// The limit on the requests of one kind that are in progress at once.

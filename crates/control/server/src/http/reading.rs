@@ -52,7 +52,7 @@ impl Read {
         Self { state, stale }
     }
 
-    /// Does the same as [`Self::new`] for a request with this query.
+    /// Like [`Self::new`] for a request with this query.
     pub(crate) async fn of(app: &App, uri: &Uri) -> Result<Self, ApiError> {
         let ReadQuery { stale } = query(uri)?;
         Self::new(app, stale).await

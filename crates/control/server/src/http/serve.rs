@@ -31,7 +31,7 @@ use super::error::ApiError;
 use super::limits::{WRITE_TIMEOUT, CONNECTIONS, HEAD_TIMEOUT, HEAD_BYTES, HEADERS, AUTHENTICATION_TIMEOUT};
 use crate::Extras;
 
-/// The most addresses of servers that are remembered.
+/// The maximum number of addresses of servers that are remembered.
 const SERVER_ADDRESSES: usize = 32;
 
 /// The limits of connections.
@@ -81,7 +81,7 @@ struct RouterService {
     router: Router,
     control: Option<Handle>,
     bulk: Option<Handle>,
-    /// The addresses from which servers have connected lately, the newest last.
+    /// The addresses from which servers have connected recently, the newest last.
     servers: Mutex<VecDeque<IpAddr>>,
 }
 

@@ -15,7 +15,7 @@ where
     F: Future<Output = Result<(), E>>,
     E: Display,
 {
-    /// The pause between two attempts.
+    /// The delay between retries.
     const RETRY_DELAY: Duration = Duration::from_secs(1);
     loop {
         let is_leader = matches!(*group.leader().borrow(), Leader::Me(_));
@@ -27,7 +27,7 @@ where
             // Needed even if this server has recorded the new URL itself, as a leader that the others did not hear: the
             // next leader looks for it at the old one.
             Some(_) => {
-                let others = group.member_infos().into_iter().filter(|server_info| server_info.member.name != group.name());
+                let others = group.member_infos().into_iter().filter(|info| info.member.name != group.name());
                 announce(others.map(|other| other.member.api).collect()).await.map_err(|error| error.to_string())
             }
         };

@@ -35,10 +35,10 @@ impl Members {
         let as_of = *group.members().borrow();
         let state = group.state().await;
         let member_infos = group.member_infos().into_iter();
-        let server = |server_info: icefield_raft::MemberInfo| KnownServer {
-            key: key(&state, &server_info.member.name),
-            name: server_info.member.name,
-            url: server_info.member.api,
+        let server = |info: icefield_raft::MemberInfo| KnownServer {
+            key: key(&state, &info.member.name),
+            name: info.member.name,
+            url: info.member.api,
         };
         let servers: Vec<KnownServer> = member_infos.map(server).collect();
         Self { revision: Revision::of(&servers), servers, as_of }
@@ -87,7 +87,7 @@ struct PeerResponses {
     as_of: LogIndex,
     /// Servers that this one was told of and does not have in its own state yet, because it was away or has just joined.
     servers: Vec<KnownServer>,
-    /// The names of the servers that did not answer, if fewer than a majority did.
+    /// The names of the servers that did not respond, if fewer than a quorum did.
     unreachable: Vec<String>,
 }
 
@@ -108,7 +108,7 @@ impl PeerReports {
         self.heard().as_of
     }
 
-    /// Stores which servers did not answer.
+    /// Stores which servers did not respond.
     fn miss(&self, unreachable: Vec<String>) {
         self.heard().unreachable = unreachable;
     }
@@ -130,7 +130,7 @@ impl PeerReports {
         let is_admitted = key.is_some_and(|key| state.trust.admits(&identity, starts, key));
         let is_another = !is_admitted && state.trust.enrolled.contains_key(&identity);
         let member_infos = group.member_infos();
-        let is_member = member_infos.iter().any(|server_info| server_info.member.name == server.as_str());
+        let is_member = member_infos.iter().any(|info| info.member.name == server.as_str());
         (!is_another && (member_infos.is_empty() || is_member)) || self.has(group, server, key)
     }
 

@@ -16,8 +16,7 @@ pub struct Search<A> {
     pub group: Arc<Group>,
     /// The transport for querying other servers.
     pub others: A,
-    /// The URLs of servers that the user has named. They are asked if none of the known ones answers, and while this
-    /// server joins.
+    /// The URLs of servers that the user has named. They are asked if none of the known ones responds, and while this server joins.
     pub named: Vec<String>,
     /// Receives the servers that are found.
     pub peer_reports: Arc<PeerReports>,
@@ -29,14 +28,14 @@ impl<A: ServerDiscovery> Search<A> {
     /// The maximum backoff between discovery rounds.
     const MAX_BACKOFF: Duration = Duration::from_secs(30);
 
-    /// Searches whenever it is needed, for as long as the future is awaited.
+    /// Searches whenever it is needed until cancelled.
     #[tracing::instrument(name = "peer_discovery", skip_all)]
     pub async fn run(self) {
         let mut leader = self.group.leader();
         let mut delay = Self::LEADERLESS_TIMEOUT;
-        let mut had_seat = false;
+        let mut was_in_group = false;
         loop {
-            had_seat |= self.group.is_member();
+            was_in_group |= self.group.is_member();
             match timeout(delay, leader.changed()).await {
                 Ok(Ok(())) => {
                     self.peer_reports.miss(Vec::new());
@@ -44,8 +43,8 @@ impl<A: ServerDiscovery> Search<A> {
                 }
                 Ok(Err(_)) => return,
                 Err(_) if self.is_alone() => {
-                    self.query_known(had_seat).await;
-                    if !had_seat {
+                    self.query_known(was_in_group).await;
+                    if !was_in_group {
                         self.query_configured().await;
                     }
                     delay = (delay * 2).min(Self::MAX_BACKOFF);
@@ -55,7 +54,7 @@ impl<A: ServerDiscovery> Search<A> {
         }
     }
 
-    /// Returns true if there is no leader, or if this server leads and a majority has not answered it for a while.
+    /// Returns true if there is no leader, or if this server is the leader and a quorum has not answered it for a while.
     fn is_alone(&self) -> bool {
         match *self.group.leader().borrow() {
             Leader::Unknown => true,
@@ -64,13 +63,13 @@ impl<A: ServerDiscovery> Search<A> {
         }
     }
 
-    /// Asks the others for the list of servers. `had_seat` distinguishes a removed server from one that has just
+    /// Asks the others for the list of servers. `was_in_group` distinguishes a removed server from one that has just
     /// joined: neither is in its own list.
-    async fn query_known(&self, had_seat: bool) {
+    async fn query_known(&self, was_in_group: bool) {
         let member_infos = self.group.member_infos();
         let is_recorded_member = self.group.is_member();
-        let others = member_infos.iter().filter(|server_info| server_info.member.name != self.group.name());
-        let known: Vec<String> = others.clone().map(|server_info| server_info.member.api.clone()).collect();
+        let others = member_infos.iter().filter(|info| info.member.name != self.group.name());
+        let known: Vec<String> = others.clone().map(|info| info.member.api.clone()).collect();
         let own_change = *self.group.members().borrow();
         let DiscoveryResult { has_quorum, servers, as_of, answered, .. } = match self.query_twice(known).await {
             Ok(result) => result,
@@ -79,15 +78,15 @@ impl<A: ServerDiscovery> Search<A> {
                 return;
             }
         };
-        let is_missed = |server_info: &&MemberInfo| !has_quorum && !answered.contains(&server_info.member.api);
-        self.peer_reports.miss(others.filter(is_missed).map(|server_info| server_info.member.name.clone()).collect());
+        let is_missed = |info: &&MemberInfo| !has_quorum && !answered.contains(&info.member.api);
+        self.peer_reports.miss(others.filter(is_missed).map(|info| info.member.name.clone()).collect());
         if servers.is_empty() {
             return;
         }
         let own = key(&*self.group.state().await, self.group.name());
         let is_member = servers.iter().any(|server| server.name == self.group.name() && server.key == own);
         let is_news = as_of > own_change;
-        let was_member = if is_recorded_member { is_news } else { had_seat };
+        let was_member = if is_recorded_member { is_news } else { was_in_group };
         if has_quorum && was_member && !is_member {
             self.group.leave();
         } else if is_news {
@@ -112,7 +111,7 @@ impl<A: ServerDiscovery> Search<A> {
         let result = DiscoveryResult::of(self, &known, &self.named).await?;
         let count = known.len();
         if result.has_quorum {
-            // Some of this majority may lag behind, too. Then only the new servers can complete a majority for the present list.
+            // Some of this majority may lag behind, too. Then only the new servers can complete a majority for the current list.
             let own = result.servers.iter().find(|server| server.name == self.group.name()).map(|server| &server.url);
             let new: Vec<&String> =
                 result.mentioned.iter().filter(|url| !known.contains(url) && Some(*url) != own).collect();

@@ -13,7 +13,7 @@ use crate::http::App;
 /// The number of rounds after which all blocks are compared, and not only the recent ones.
 const FULL_SYNC_ROUNDS: u32 = 30;
 
-/// Compacts and copies, for as long as the future is awaited.
+/// Compacts and copies until cancelled.
 #[tracing::instrument(name = "history_replication", skip_all)]
 pub(super) async fn run(app: &App) {
     let mut until_full_sync = 0;
@@ -31,8 +31,8 @@ pub(super) async fn run(app: &App) {
             continue;
         }
         let mut is_complete = true;
-        for server_info in app.group.member_infos().into_iter().filter(|server_info| server_info.member.name != app.group.name()) {
-            let other = Client::over(app.http.clone(), [server_info.member.api]).retry_for(Duration::ZERO);
+        for info in app.group.member_infos().into_iter().filter(|info| info.member.name != app.group.name()) {
+            let other = Client::over(app.http.clone(), [info.member.api]).retry_for(Duration::ZERO);
             is_complete &= copy_from(app, &other, until_full_sync > 0).await.is_some();
         }
         until_full_sync = match until_full_sync {
@@ -46,7 +46,7 @@ pub(super) async fn run(app: &App) {
 
 async fn copy_from(app: &App, other: &Client, only_recent: bool) -> Option<()> {
     let mut blocks = other.blocks(only_recent).await.ok()?.blocks;
-    // The newest steps come first, because people look at them; then the fine blocks, which also give coarse points.
+    // The newest steps come first, because users look at them; then the fine blocks, which also give coarse points.
     blocks.sort_by_key(|(key, _)| (key >> 32, std::cmp::Reverse(*key)));
     let history = &app.monitoring.history;
     let lacking = history.with(move |history| {

@@ -75,7 +75,7 @@ impl Export<'_> {
         iter(sources).map(Ok).try_for_each_concurrent(MAX_CONCURRENT, |(node, replica)| self.one(node, replica)).await
     }
 
-    /// Exports the metrics of a node, or those of one of its replicas. One that does not answer is left out.
+    /// Exports the metrics of a node, or those of one of its replicas. One that does not respond is omitted.
     async fn one(&self, node: Name, replica: Option<ReplicaId>) -> Result<(), ExternalError> {
         let id = replica.as_ref().map_or_else(|| node.to_string(), ToString::to_string);
         let mut resource = vec![("service.instance.id", id.as_str()), ("host.name", node.as_str())];
@@ -94,7 +94,7 @@ impl Export<'_> {
         };
         let Ok(text) = text else { return Ok(()) };
         match self.send(&resource, most, move |out| fmt::Write::write_str(out, &String::from_utf8_lossy(&text))).await {
-            // Metrics that the collector refuses must not keep it from getting those of other services.
+            // Metrics that the collector rejects must not keep it from getting those of other services.
             Err(ExternalError::Status(status)) if replica.is_some() && status.is_client_error() => Ok(()),
             sent => sent,
         }

@@ -59,7 +59,7 @@ pub(crate) struct Monitoring {
     recorder: Mutex<Recorder>,
     /// The autoscaler of each service with `auto()`.
     autoscalers: Mutex<BTreeMap<ServiceName, autoscale::Autoscaler>>,
-    /// The use of the services' replicas, as this leader has last read it from the history.
+    /// The usage of the services' replicas, as this leader has last read it from the history.
     uses: Mutex<BTreeMap<ServiceName, sizes::MeasuredUsage>>,
     risks: Mutex<risks::RiskWatch>,
     hardware: Mutex<risks::HardwareReports>,
@@ -73,7 +73,7 @@ pub(crate) struct Monitoring {
 #[derive(Debug, Default)]
 pub(crate) struct LatestMeasurements {
     pub(crate) loads: BTreeMap<Name, NodeLoad>,
-    /// The services whose own metrics could not be read.
+    /// The services whose application metrics could not be read.
     pub(crate) problems: BTreeMap<ServiceName, Line>,
     /// The requests and the errors of each service in the steps of the last two minutes.
     pub(crate) requests: BTreeMap<ServiceName, Vec<[f32; 2]>>,
@@ -82,7 +82,7 @@ pub(crate) struct LatestMeasurements {
 }
 
 impl Monitoring {
-    /// Locks the reports of the nodes' hardware in the step that is under way.
+    /// Locks the reports of the nodes' hardware in the step in progress.
     pub(crate) fn hardware(&self) -> MutexGuard<'_, risks::HardwareReports> {
         self.hardware.lock()
     }
@@ -114,7 +114,7 @@ impl Monitoring {
         }
     }
 
-    /// Locks the samples of the step that is under way.
+    /// Locks the samples of the step in progress.
     pub(crate) fn recorder(&self) -> MutexGuard<'_, Recorder> {
         self.recorder.lock()
     }
@@ -161,7 +161,7 @@ pub(crate) async fn run(app: Arc<App>) {
     std::future::pending::<()>().await;
 }
 
-/// Returns the time in seconds since 1970.
+/// Returns the time in Unix seconds.
 pub(crate) fn now(app: &App) -> u32 {
     u32::try_from(app.clock.now().millis() / 1_000).unwrap_or(u32::MAX)
 }

@@ -61,7 +61,7 @@ impl Objectives {
         conditions
     }
 
-    /// Returns the highest severity of each service's objectives.
+    /// Returns the highest severity of each service's SLOs.
     pub(super) fn by_service(&self) -> BTreeMap<ServiceName, Severity> {
         let mut highest = BTreeMap::new();
         for ((service, _), severity) in self.0.iter().filter_map(|(key, severity)| Some((key, (*severity)?))) {

@@ -22,7 +22,7 @@ const SCRAPE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Everything that the metrics of a server are computed from.
 pub(crate) struct ServerMetrics {
     state: Arc<State>,
-    /// The status of the cluster, if this server leads.
+    /// The status of the cluster, if this server is the leader.
     status: Option<Status>,
     /// The term, and the numbers of stored and of applied log entries.
     progress: [u64; 3],
@@ -105,7 +105,7 @@ pub(crate) async fn node_metrics(app: &App, state: &State, node: &Name) -> Resul
     .await
 }
 
-/// Returns the own metrics of a replica, as it serves them.
+/// Returns the application metrics of a replica, as it serves them.
 pub(crate) async fn replica_metrics(app: &App, state: &State, replica: &ReplicaId) -> Result<Bytes, ApiError> {
     let ReplicaId { service, index } = replica;
     let declared = state.spec.as_ref().and_then(|spec| spec.services.get(service));

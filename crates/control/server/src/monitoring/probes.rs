@@ -26,7 +26,7 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 const NODES_PER_ROUND: usize = 64;
 /// The failed handshakes in a row after which a node counts as unreachable.
 const FAILURES: u32 = 3;
-/// The longest time between two checks of the secrets. A change of them is checked at once.
+/// The maximum time between two checks of the secrets. A change of them is checked at once.
 const SECRETS_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Tries TCP handshakes with the nodes in turn, during one term. Heartbeats go the other way, and pass through NAT and firewalls.

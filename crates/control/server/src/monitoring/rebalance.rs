@@ -16,7 +16,7 @@ use super::now;
 use crate::http::handlers::rebalance;
 use crate::http::{ApiError, App, blocking};
 
-/// Returns the measured use of the services, and the further replicas that they are expected to need within `ahead`.
+/// Returns the measured usage of the services, and the further replicas that they are expected to need within `ahead`.
 pub(crate) async fn outlook(app: &App, state: &State, ahead: Millis) -> Result<Forecasts, ApiError> {
     let service = |name: &ServiceName| state.spec.as_ref()?.services.get(name);
     let usage = {

@@ -18,7 +18,7 @@ use crate::http::App;
 
 /// The seconds that a new leader waits before evaluating anything. Until the nodes have reported, all services appear down.
 const WARMUP_SECONDS: u32 = 3;
-/// The seconds over which the live view shows the share of failed requests.
+/// The seconds over which the live view shows the fraction of failed requests.
 const RECENT: u32 = 120;
 
 /// Records during one term.

@@ -19,7 +19,7 @@ use icefield_spec::{Cpu, Millis, Name, ServiceName, Size, Unit};
 use super::{Monitoring, now};
 use crate::http::App;
 
-/// The most intervals of a day.
+/// The maximum number of intervals of a day.
 const INTERVALS: u32 = 288;
 /// The days whose peaks of memory count, and for which a service keeps the memory that it got after a kill.
 const MEMORY_DAYS: u32 = 7;
@@ -28,7 +28,7 @@ const PASSES_PER_DAY: u32 = 48;
 /// The seconds from a change of the services to the next pass.
 const RESCAN_DELAY_SECONDS: u32 = 60;
 
-/// The measured use of a service's replicas.
+/// The measured usage of a service's replicas.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct MeasuredUsage {
     pub(super) used: Size,
@@ -64,7 +64,7 @@ fn shows_memory(unit: &Unit) -> bool {
     unit.run.vm().is_none()
 }
 
-/// True if a replica of the service was killed for want of memory in the days whose peaks count.
+/// True if a replica of the service was OOM-killed in the days whose peaks count.
 fn was_killed(state: &State, service: &ServiceName, day: u32, now: u32) -> bool {
     let killed = state.services.get(service).and_then(|record| record.sizes.as_ref()?.killed);
     killed.is_some_and(|at| (at.millis() / 1_000).abs_diff(now.into()) < u64::from(day * MEMORY_DAYS))
@@ -81,7 +81,7 @@ fn proposal(unit: &Unit, known: &MeasuredUsage, present: Size) -> Size {
 }
 
 impl Monitoring {
-    /// Returns the size of a service with `unit` beside its use; `None` if it is fixed and there is nothing to propose yet.
+    /// Returns the size of a service with `unit` beside its usage; `None` if it is fixed and there is nothing to propose yet.
     pub(crate) fn sizing(&self, state: &State, service: &ServiceName, unit: &Unit) -> Option<Sizing> {
         let known = self.uses.lock().get(service).copied();
         let proven = known.filter(|known| known.is_proven(day_of(unit)));
@@ -220,7 +220,7 @@ fn change(state: &State, name: &ServiceName, known: &MeasuredUsage) -> Option<Si
     state.placed.placement().service(name.as_str()).next()?;
     let from = record.wanted_size(unit);
     let day = day_of(unit);
-    // The use of the next revision is not known yet.
+    // The usage of the next revision is not known yet.
     let is_known = known.measured >= day * 9 / 10 && record.rollout.is_over();
     let to = unit.nearest_size(size::next_size(from, proposal(unit, known, from), is_known));
     (to != from).then(|| SizeChange { service: name.clone(), from, to, reason: SizeReason::Use(known.used) })

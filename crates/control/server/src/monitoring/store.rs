@@ -9,8 +9,8 @@ use tokio::sync::Semaphore;
 
 use crate::http::ApiError;
 
-/// The history in a server's directory. It is opened when it is needed, and opened again after a failure. A damaged one is removed,
-/// and so comes back from the other servers.
+/// The history in a server's directory. It is opened when it is needed, and opened again after a failure. A corrupt one is removed, and so
+/// comes back from the other servers.
 pub(crate) struct HistoryStore {
     path: PathBuf,
     open: Arc<Mutex<Option<Arc<History>>>>,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use icefield_api::{Condition, ConditionKind, Severity};
 use icefield_spec::{Millis, Name, RoutedRequests, ServiceName, Timestamp};
 
-/// The share of failed requests from which a step is bad.
+/// The fraction of failed requests from which a step is bad.
 const ERROR_RATIO_THRESHOLD: f64 = 0.05;
 /// The seconds in which half of the steps must be bad. There are at least four steps, so one failover is not enough.
 const WINDOW: u32 = 40;

@@ -20,10 +20,10 @@ use crate::http::App;
 /// The maximum number of concurrent traces, and of replica spans sent with one node config.
 const TRACES: usize = 32;
 const SPANS_OF_NODE: usize = 64;
-/// The longest time that a rollout is followed.
+/// The maximum time that a rollout is followed.
 const MAX_TRACE_DURATION: Millis = Millis::new(30 * 60_000);
 
-/// The traces that are under way.
+/// The traces in progress.
 #[derive(Default)]
 pub(crate) struct Traces(Mutex<Vec<Weak<Trace>>>);
 
@@ -72,7 +72,7 @@ impl Traces {
         Some(trace)
     }
 
-    /// Returns the value of the header [`TraceParent::OF_REPLICAS`] for a node's plan, if it has replicas that are traced.
+    /// Returns the value of the header [`TraceParent::OF_REPLICAS`] for a node's config, if it has replicas that are traced.
     pub(crate) fn of_node(&self, state: &State, node: &Name) -> Option<String> {
         let traces: Vec<Arc<Trace>> = self.0.lock().iter().rev().filter_map(Weak::upgrade).collect();
         traces.first()?;

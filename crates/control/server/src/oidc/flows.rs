@@ -1,4 +1,4 @@
-//! The flows in which a person logs in: authorization code with PKCE (RFC 7636), and device code (RFC 8628).
+//! The flows in which a user logs in: authorization code with PKCE (RFC 7636), and device code (RFC 8628).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use crate::monitoring::{ExternalClients, ExternalError};
 
 const MAX_RESPONSE_SIZE: usize = 1 << 20;
 
-/// The cluster as a client of the provider at which people log in.
+/// The cluster as a client of the provider at which users log in.
 pub(crate) struct UserLogin<'a> {
     app: &'a App,
     provider: &'a UserProvider,
@@ -132,7 +132,7 @@ impl<'a> UserLogin<'a> {
         if issuer.tested_claims(&claims).values().any(Option::is_none) {
             match self.user_info(tokens, claims["sub"].as_str().unwrap_or_default()).await {
                 Ok(user_info) => merge(&mut claims, &user_info),
-                // Missing claims can only reduce the rights.
+                // Missing claims can only reduce the permissions.
                 Err(error) => tracing::warn!(%error, "UserInfo request failed"),
             }
         }

@@ -63,7 +63,7 @@ impl PackageReplicator {
         self.uploads.lock()
     }
 
-    /// Fetches missing packages and removes old ones, for as long as the future is awaited.
+    /// Fetches missing packages and removes old ones until cancelled.
     #[tracing::instrument(name = "package_replication", skip_all)]
     pub(crate) async fn run(&self) {
         let mut changes = self.group.changes();
@@ -155,8 +155,8 @@ impl PackageReplicator {
         if self.packages.has(hash) {
             return true;
         }
-        let url = |server_info: MemberInfo| format!("{}/v1/packages", server_info.member.api);
-        let sources = self.others().map(|server_info| Source::new(url(server_info), self.http.clone()).with_query("stale=true"));
+        let url = |info: MemberInfo| format!("{}/v1/packages", info.member.api);
+        let sources = self.others().map(|info| Source::new(url(info), self.http.clone()).with_query("stale=true"));
         match self.packages.fetch(hash, sources.collect()).await {
             Ok(true) => {
                 tracing::info!(%hash, "fetched a package from another server");
@@ -185,7 +185,7 @@ impl PackageReplicator {
     }
 
     fn others(&self) -> impl Iterator<Item = MemberInfo> {
-        self.group.member_infos().into_iter().filter(|server_info| server_info.member.name != self.group.name())
+        self.group.member_infos().into_iter().filter(|info| info.member.name != self.group.name())
     }
 
     /// Waits for a moment until this server has a package, which it gets from the others if necessary. The package then stays for an
@@ -204,13 +204,13 @@ impl PackageReplicator {
         self.packages.has(hash)
     }
 
-    /// Returns true if a majority of the servers has a package. Those that lack it begin to fetch it.
+    /// Returns true if a quorum of servers has a package. Those that lack it begin to fetch it.
     pub(crate) async fn is_stored(&self, hash: PathHash) -> bool {
         if !self.obtain(hash).await {
             return false;
         }
-        let voters = self.group.member_infos().into_iter().filter(|server_info| server_info.votes).count();
-        let asked = self.others().filter(|server_info| server_info.votes).map(|server_info| self.ask(server_info, hash));
+        let voters = self.group.member_infos().into_iter().filter(|info| info.votes).count();
+        let asked = self.others().filter(|info| info.votes).map(|info| self.ask(info, hash));
         let mut responses: FuturesUnordered<_> = asked.collect();
         let mut having = 1;
         while having <= voters / 2 {
@@ -223,8 +223,8 @@ impl PackageReplicator {
     }
 
     /// Asks another server to get a package, and returns true if it has it.
-    async fn ask(&self, server_info: MemberInfo, hash: PathHash) -> bool {
-        let url = format!("{}/v1/packages/{hash}.narinfo?stale=true&fetch=true", server_info.member.api);
+    async fn ask(&self, info: MemberInfo, hash: PathHash) -> bool {
+        let url = format!("{}/v1/packages/{hash}.narinfo?stale=true&fetch=true", info.member.api);
         let response = self.http.client().get(url).timeout(Self::REPLICATION_TIMEOUT * 2).send().await;
         response.is_ok_and(|response| response.status().is_success())
     }

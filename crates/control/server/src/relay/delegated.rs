@@ -50,7 +50,7 @@ impl Default for DelegatedNodes {
 impl DelegatedNodes {
     /// The delay after which a heartbeat is overdue.
     const OVERDUE_AFTER: Duration = Duration::from_millis(300);
-    /// The longest time for which the leader's response is used.
+    /// The maximum time for which the leader's response is used.
     const REFRESH: Duration = Duration::from_secs(300);
 
     pub(super) fn is_empty(&self) -> bool {

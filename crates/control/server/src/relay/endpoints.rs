@@ -20,7 +20,7 @@ use crate::http::{ApiError, App, MAX_AGENT_WAIT};
 /// The table, and the requests that wait for its changes.
 #[derive(Default)]
 pub(crate) struct EndpointFeed {
-    /// `None` until somebody has asked for it, and the leader has answered.
+    /// `None` until somebody has asked for it, and the leader has responded.
     table: watch::Sender<Option<EndpointTable>>,
     /// The services that were asked for, each with the time of the last request.
     wanted: Mutex<HashMap<ServiceName, Instant>>,
@@ -31,9 +31,9 @@ pub(crate) struct EndpointFeed {
 
 /// The time for which the services of a request are kept after it began.
 const SUBSCRIPTION_TTL: Duration = MAX_AGENT_WAIT.saturating_add(Duration::from_secs(60));
-/// The most answers a second that changes may cause. The more agents they concern, the less often they are sent.
+/// The maximum number of responses a second that changes may cause. The more agents they concern, the less often they are sent.
 const MAX_RESPONSES_PER_SECOND: f64 = 1_000.0;
-/// The shortest time between two updates. Changes within it are sent together.
+/// The minimum time between two updates. Changes within it are sent together.
 const MIN_INTERVAL: Duration = Duration::from_millis(10);
 
 impl EndpointFeed {
@@ -70,7 +70,7 @@ impl EndpointFeed {
         }
     }
 
-    /// Returns the services that requests have asked for lately, and drops the others from `table`.
+    /// Returns the services that requests have asked for recently, and drops the others from `table`.
     fn still_wanted(&self, table: &mut EndpointTable) -> BTreeSet<ServiceName> {
         let mut wanted = self.wanted.lock();
         wanted.retain(|_, asked| asked.elapsed() < SUBSCRIPTION_TTL);

@@ -23,7 +23,7 @@ const SMALL: usize = 8;
 /// and its fencing leases one leadership confirmation.
 ///
 /// # Errors
-/// This server does not lead.
+/// This server is not the leader.
 pub(crate) async fn answer(app: &Arc<App>, batch: RelayBatch) -> Result<RelayResponse, ApiError> {
     let RelayBatch { liveness, messages } = batch;
     let mut seen = app.leader_state.hold().await;
@@ -134,7 +134,7 @@ impl BatchContext {
         }))
     }
 
-    /// Refuses the agent of a removed node, and one that another has replaced.
+    /// Rejects the agent of a removed node, and one that another has replaced.
     fn admit(&self, seen: &mut Observations, node: &Name, started: Timestamp) -> Result<(), ApiError> {
         let message = if is_removed(&self.state, node, started) {
             format!("node {node} was removed; restart its agent to join again")

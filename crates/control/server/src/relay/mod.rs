@@ -47,10 +47,10 @@ pub(crate) struct Relay {
 
 /// The batch interval while this server has delegated nodes.
 const LIVENESS_INTERVAL: Duration = Duration::from_millis(100);
-/// The pause after a batch with at least `BUSY_BATCH_SIZE` messages, in which the next one gathers. Each batch has a fixed cost.
+/// The delay after a batch with at least `BUSY_BATCH_SIZE` messages, in which the next one gathers. Each batch has a fixed cost.
 const BATCH_DELAY: Duration = Duration::from_millis(40);
 const BUSY_BATCH_SIZE: usize = 6;
-/// The pause after a batch has failed.
+/// The delay after a batch has failed.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 impl Relay {

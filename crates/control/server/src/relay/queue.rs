@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::http::ApiError;
 
-/// Messages that wait for the next batch. Those that come while one is under way share the next, so the leader's speed sets the rate.
+/// Messages that wait for the next batch. Those that come while one is in progress share the next, so the leader's speed sets the rate.
 #[derive(Default)]
 pub(super) struct MessageQueue {
     content: Mutex<QueueContent>,
@@ -56,15 +56,15 @@ impl QueueContent {
 }
 
 impl MessageQueue {
-    /// The most messages of one node, and the most bytes of all.
+    /// The maximum number of messages of one node, and the maximum number of bytes of all.
     const MAX_PER_NODE: usize = 4;
     const MAX_BYTES: usize = 128 << 20;
     /// The queueing delay above which new messages are shed. Agents would time out before the response came.
     const MAX_WAIT: Duration = Duration::from_secs(1);
-    /// The most messages of a batch, and its size in bytes. A larger message goes alone.
+    /// The maximum number of messages of a batch, and its size in bytes. A larger message goes alone.
     const BATCH: (usize, usize) = (1_024, 1 << 20);
 
-    /// Adds a message of `bytes` bytes, or refuses it if too much is waiting. Samples are refused first.
+    /// Adds a message of `bytes` bytes, or rejects it if too much is waiting. Samples are rejected first.
     pub(super) fn push(
         &self,
         node: Name,

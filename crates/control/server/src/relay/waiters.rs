@@ -29,7 +29,7 @@ impl<K, T> Default for Waiters<K, T> {
 }
 
 impl<K: Ord + Clone, T> Waiters<K, T> {
-    /// Adds a waiter. The caller must check the present value afterwards, because only later ones wake it.
+    /// Adds a waiter. The caller must check the current value afterwards, because only later ones wake it.
     pub(crate) fn add(&self, key: K, has_changed: impl Fn(&T) -> bool + Send + 'static) -> Waiter<'_, K, T> {
         let (wake, woken) = oneshot::channel();
         let mut list = self.0.lock();

@@ -23,8 +23,8 @@ impl KeyFile {
         &self.0
     }
 
-    /// Reads the key, and repairs the file if one of its copies is damaged. Creates a key if there is none, or if both copies are
-    /// damaged: the other servers then grant the cluster key again.
+    /// Reads the key, and repairs the file if one of its copies is corrupt. Creates a key if there is none, or if both copies are corrupt:
+    /// the other servers then grant the cluster key again.
     ///
     /// # Errors
     /// The file cannot be read or written.

@@ -123,11 +123,11 @@ fn due(state: &State, member_names: &BTreeSet<String>) -> Option<KeyTask> {
     waits.map(|server| KeyTask::Grant(server.clone()))
 }
 
-/// Ensures, for as long as the future is awaited, that this server has the cluster key. While this server leads, it
-/// also ensures that every other server of the group has the key and nobody else does.
+/// Ensures, until cancelled, that this server has the cluster key. While this server is the leader, it also ensures that every other server
+/// of the group has the key and nobody else does.
 #[tracing::instrument(name = "cluster_key", skip_all)]
 pub(crate) async fn keep(group: Arc<Group>, vault: Arc<SecretStore>, http: Http, clock: Clock) {
-    /// The pause after each round: changes within it are handled together.
+    /// The delay after each round: changes within it are handled together.
     const MIN_INTERVAL: Duration = Duration::from_millis(200);
     let mut changes = group.changes();
     loop {
@@ -193,7 +193,7 @@ async fn propose(group: &Group, clock: Clock, step: SecretStep) -> Result<bool, 
 
 /// Returns the names of the group's servers.
 pub(crate) fn member_names(group: &Group) -> BTreeSet<String> {
-    group.member_infos().into_iter().map(|server_info| server_info.member.name).collect()
+    group.member_infos().into_iter().map(|info| info.member.name).collect()
 }
 
 #[cfg(test)]

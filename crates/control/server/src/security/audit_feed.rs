@@ -37,7 +37,7 @@ struct Batch {
     end: FeedPosition,
 }
 
-/// The most bytes that are sent at once, unless a single entry is longer.
+/// The maximum number of bytes that are sent at once, unless a single entry is longer.
 const BATCH: u64 = 256 << 10;
 
 impl AuditFeed {
@@ -117,7 +117,7 @@ fn next(path: &Path, position: FeedPosition) -> io::Result<Option<Batch>> {
         offset += whole.len() as u64;
         let mut batch = Batch { lines: String::new(), end: FeedPosition { number: position.number, offset } };
         for line in whole.split_inclusive(|byte| *byte == b'\n') {
-            // A line that was damaged on the disk must not be sent as an entry.
+            // A line that was corrupt on the disk must not be sent as an entry.
             let Some(number) = number(line).filter(|number| *number > position.number) else { continue };
             batch.lines.push_str(&String::from_utf8_lossy(line));
             batch.end.number = number;

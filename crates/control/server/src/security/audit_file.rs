@@ -9,11 +9,11 @@ use icefield_api::AuditEntry;
 use icefield_raft::Group;
 use tokio::sync::watch;
 
-/// The shortest time between two writes: entries that arrive within it are written together.
+/// The minimum time between two writes: entries that arrive within it are written together.
 const MIN_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Appends the new entries of the state's audit log to the file `path`, one a line, for as long as the future is
-/// awaited. `progress` receives the number of the last entry in the file.
+/// Appends the new entries of the state's audit log to the file `path`, one a line until cancelled. `progress` receives the number of the
+/// last entry in the file.
 #[tracing::instrument(name = "audit_file", skip_all)]
 pub(crate) async fn write_audit(group: Arc<Group>, path: PathBuf, progress: watch::Sender<u64>) {
     let mut written = last_number(&path);
@@ -53,7 +53,7 @@ fn last_number(path: &Path) -> u64 {
     {
         drop(file.set_len(whole as u64));
     }
-    // A damaged line is skipped: its entry is written again, and those before it are not.
+    // A corrupt line is skipped: its entry is written again, and those before it are not.
     let mut entries = content[..whole].rsplit(|byte| *byte == b'\n').map(serde_json::from_slice::<AuditEntry>);
     entries.find_map(Result::ok).map_or(0, |entry| entry.number)
 }

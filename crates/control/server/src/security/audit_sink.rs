@@ -12,7 +12,7 @@ pub enum AuditSink {
     /// The syslog of this machine, by its socket; `None` stands for the usual one, such as `/dev/log`. Entries are
     /// notices of the facility `authpriv`, each a JSON object.
     Syslog(Option<PathBuf>),
-    /// A URL that entries are posted to, one JSON object a line. They count as delivered when it answers with a success status.
+    /// A URL that entries are posted to, one JSON object a line. They count as delivered when it responds with a success status.
     Http {
         /// The URL. It may contain a name and a password, so it is never shown.
         url: String,

@@ -127,7 +127,7 @@ pub(crate) async fn commit_identity(
     data: PathBuf,
     unwritten: PendingIdentity,
 ) {
-    /// The pause between two attempts.
+    /// The delay between retries.
     const RETRY_DELAY: Duration = Duration::from_millis(200);
     loop {
         if group.leader().wait_for(|leader| matches!(leader, Leader::Me(_))).await.is_err() {

@@ -103,7 +103,7 @@ pub enum SecurityError {
     /// Several servers were told to form a new cluster together.
     #[error("bootstrap the cluster on one server (--new-cluster), then join the others to it")]
     MultipleInitialMembers,
-    /// The cluster has refused the server.
+    /// The cluster has rejected the server.
     #[error(transparent)]
     Join(#[from] JoinError),
     /// The certificate in the directory names another machine.

@@ -10,7 +10,7 @@ use icefield_raft::Group;
 /// The state lacks the key after a restore. Nodes need nothing like this, because every heartbeat shows their certificate.
 #[tracing::instrument(name = "key_pinning", skip_all)]
 pub(crate) async fn pin_key(group: Arc<Group>, identity: Identity, client: Client) {
-    /// The pause between two attempts.
+    /// The delay between retries.
     const RETRY_DELAY: Duration = Duration::from_secs(1);
     let mut changes = group.changes();
     loop {

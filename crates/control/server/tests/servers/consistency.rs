@@ -14,7 +14,7 @@ fn name<N: std::str::FromStr<Err = icefield_spec::InvalidName>>(text: &str) -> N
     text.parse().unwrap()
 }
 
-/// Returns the code and the full text of a refusal.
+/// Returns the code and the full text of a rejection.
 fn refused<T: std::fmt::Debug>(response: Result<T, ClientError>) -> (ErrorCode, String) {
     match response.unwrap_err() {
         ClientError::Rejected(body) => (body.code, body.to_string()),
@@ -112,7 +112,7 @@ fn a_plan_made_against_another_spec_is_refused_and_says_what_changed() {
         let mine = client.plan(&request(3)).await.unwrap();
         let apply = ApplyRequest { expect: mine.basis, ..request(3) };
         client.apply(&apply).await.unwrap();
-        // The spec is in force already, so the outdated plan does no harm.
+        // The spec is applied already, so the outdated plan does no harm.
         client.apply(&apply).await.unwrap();
     });
 }

@@ -10,9 +10,9 @@ use icefield_server::{Server, ServerConfig, ServerError};
 
 use crate::harness::{Group, request, token};
 
-/// The outcome of starting a server with a damaged file.
+/// The outcome of starting a server with a corrupt file.
 enum Outcome {
-    /// It refuses, because the file is damaged.
+    /// It refuses, because the file is corrupt.
     Refused,
     /// It starts, with this history.
     Started(History),

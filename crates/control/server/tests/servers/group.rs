@@ -99,7 +99,7 @@ fn a_lagging_server_catches_up_from_a_snapshot() {
         group.block_on(group.client().apply(&request(replicas))).unwrap();
     }
     group.restart(away);
-    // Now the server that was away is needed for a majority.
+    // Now the server that was away is needed for a quorum.
     group.kill(other);
     let last = group.block_on(group.client().apply(&request(80))).unwrap();
     assert!(group.data(away).join("snapshot").exists());

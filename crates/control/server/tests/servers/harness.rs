@@ -18,7 +18,7 @@ use icefield_worker::TemplateWorker;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-/// The longest wait for something that must happen.
+/// The maximum wait for something that must happen.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Waits until `condition` is true.
@@ -165,7 +165,7 @@ impl Group {
         }
     }
 
-    /// Shuts a server down in order.
+    /// Shuts a server down gracefully.
     pub(crate) fn end(&mut self, at: usize) {
         if let Some(Running { runtime, server }) = self.running[at].take() {
             runtime.block_on(server.end());

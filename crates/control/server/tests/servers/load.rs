@@ -1,4 +1,4 @@
-//! Overload: a server refuses excess requests at once, and finishes what it has begun.
+//! Overload: a server rejects excess requests at once, and finishes what it has begun.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -10,7 +10,7 @@ use icefield_spec::Name;
 
 use crate::harness::{Group, credentials, error_body, heartbeat, request};
 
-/// The most watches that a server has under way.
+/// The maximum number of watches that a server has in progress.
 const WATCHES: usize = 1_024;
 
 fn connect(group: &Group) -> TcpStream {

@@ -5,13 +5,13 @@ use serde::{Deserialize, Serialize};
 /// The content of an audit entry (caller, operation and outcome), without its position in the hash chain.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AuditFacts {
-    /// The time of the request, in milliseconds since 1970 (UTC).
+    /// The time of the request, in Unix milliseconds.
     pub at: Timestamp,
     /// The caller: `user anna`, `node n1`, `server s1`, `local` in a cluster without TLS, or `anonymous`.
     pub who: String,
     /// The address that the request came from.
     pub from: String,
-    /// The id of the requested operation.
+    /// The ID of the requested operation.
     pub operation: String,
     /// The path of the request.
     pub subject: String,
@@ -30,7 +30,7 @@ pub struct AuditEntry {
     /// The details of the request.
     #[serde(flatten)]
     pub facts: AuditFacts,
-    /// The hash of the entry before; none for the first entry.
+    /// The hash of the previous entry; none for the first entry.
     pub before: Option<Revision>,
     /// The hash of all fields above.
     pub hash: Revision,
@@ -39,7 +39,7 @@ pub struct AuditEntry {
 /// A part of the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct AuditLog {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The entries, oldest first; the cluster keeps the last ten thousand.
     pub entries: Vec<AuditEntry>,
@@ -54,7 +54,7 @@ pub enum AuditBreak {
     /// An entry does not follow the one before it.
     #[error("hash chain broken: entry {number} does not follow entry {before}; earlier entries were changed or are missing")]
     Unlinked {
-        /// The number of the entry before.
+        /// The number of the previous entry.
         before: u64,
         /// The number of the entry.
         number: u64,

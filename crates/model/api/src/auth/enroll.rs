@@ -30,7 +30,7 @@ impl fmt::Debug for EnrollRequest {
 /// A machine's certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EnrollResponse {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The machine's identity.
     pub identity: Identity,
@@ -54,14 +54,14 @@ pub struct RenewRequest {
 /// A machine's next certificate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RenewResponse {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The certificate, if the machine asked for one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub chain: Option<Chain>,
     /// The certificates of the trusted CAs.
     pub bundle: Bundle,
-    /// The revoked certificates, which must be refused although a trusted CA has issued them.
+    /// The revoked certificates, which must be rejected although a trusted CA has issued them.
     #[serde(default, skip_serializing_if = "Revocations::is_empty")]
     pub revoked: Revocations,
 }

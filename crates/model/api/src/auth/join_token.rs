@@ -28,7 +28,7 @@ impl fmt::Display for JoinRole {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct JoinTokenRequest {
-    /// The token's id.
+    /// The token's ID.
     pub id: TokenId,
     /// The hash of its secret.
     pub hash: TokenHash,
@@ -56,13 +56,13 @@ pub struct PoolLimit {
 /// A join token, as the cluster knows it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JoinTokenStatus {
-    /// The token's id.
+    /// The token's ID.
     pub id: TokenId,
     /// The role in which a machine can join with it.
     pub role: JoinRole,
     /// The only machine name that it is valid for, if it is limited to one.
     pub name: Option<Name>,
-    /// The time when it expires, in milliseconds since 1970 (UTC).
+    /// The time when it expires, in Unix milliseconds.
     pub expires: Timestamp,
     /// The user who created it.
     pub by: String,
@@ -86,7 +86,7 @@ impl JoinTokenStatus {
 /// The join tokens: the valid ones, and some that have been used or have expired.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JoinTokens {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The tokens.
     pub tokens: Vec<JoinTokenStatus>,

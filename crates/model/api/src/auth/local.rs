@@ -8,11 +8,11 @@ use crate::{ErrorBody, ErrorCode};
 
 /// Checks the headers of a request that came over plain HTTP, before anything else is done with it.
 ///
-/// A web page can make its own name resolve to 127.0.0.1 (DNS rebinding), and the browser then lets it send requests
-/// here. So requests with host names of other machines and from pages of other origins are refused, whatever token they carry.
+/// A web page can make its own name resolve to 127.0.0.1 (DNS rebinding), and the browser then lets it send requests here. So requests with
+/// host names of other machines and from pages of other origins are rejected, whatever token they carry.
 ///
 /// # Errors
-/// The request is refused. The error is the response to send, which says what is missing.
+/// The request is rejected. The error is the response to send, which says what is missing.
 pub fn admit_local(token: &LocalToken, headers: &HeaderMap) -> Result<(), ErrorBody> {
     let forbidden = |message: &str| Err(ErrorBody::new(ErrorCode::Forbidden, message));
     let mut hosts = headers.get_all(HOST).iter().map(HeaderValue::to_str);

@@ -16,7 +16,7 @@ pub struct ServiceCertificateRequest {
 /// The certificate of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceCertificate {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The certificate, as PEM text.
     pub certificate: String,
@@ -33,6 +33,6 @@ pub struct DeniedCalls {
 }
 
 impl DeniedCalls {
-    /// The most calls in one request.
+    /// The maximum number of calls in one request.
     pub const MAX_CALLS: usize = 20;
 }

@@ -22,7 +22,7 @@ pub struct RegistryLoginRequest {
 /// The credentials for an image registry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RegistryLogin {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The text `USER:PASSWORD`.
     pub auth: SecretValue,

@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 pub struct SecretValue(Arc<Zeroizing<Vec<u8>>>);
 
 impl SecretValue {
-    /// The longest value, in bytes.
+    /// The maximum value length, in bytes.
     pub const MAX_BYTES: usize = 32 << 10;
 
     /// Returns the value itself.
@@ -86,7 +86,7 @@ pub struct SecretRequest {
 /// The response to a [`SecretRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SecretResponse {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The number of the version with this value. All secrets share one sequence of numbers.
     pub version: SecretVersion,
@@ -108,7 +108,7 @@ pub struct SecretStatus {
     pub namespace: Option<Name>,
     /// The number of its newest version.
     pub version: SecretVersion,
-    /// The time when that version was set, in milliseconds since 1970 (UTC).
+    /// The time when that version was set, in Unix milliseconds.
     pub set: Timestamp,
     /// The user who set it.
     pub by: String,
@@ -119,16 +119,16 @@ pub struct SecretStatus {
 /// All secrets, without their values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct SecretList {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The secrets, by namespace and name.
     pub secrets: Vec<SecretStatus>,
 }
 
-/// The secrets that a node's plan names. Only the node's agent gets them.
+/// The secrets that a node's config names. Only the node's agent gets them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeSecrets {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The values, by the numbers of their versions.
     pub values: BTreeMap<SecretVersion, SecretValue>,
@@ -153,7 +153,7 @@ pub struct BackupKeyRequest {
 /// The backup key, encrypted for the requester.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BackupKeyResponse {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The key in base64, sealed for the public key in the request; none if there are no secrets yet.
     pub sealed: Option<String>,
@@ -162,7 +162,7 @@ pub struct BackupKeyResponse {
 /// The response to a request that succeeded and returns no data.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Done {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
 }
 

@@ -1,4 +1,4 @@
-//! The single sign-on configuration, and the mapping of claims to rights.
+//! The single sign-on configuration, and the mapping of claims to permissions.
 //!
 //! It is not part of the spec, because deployers write specs, and this can create admins.
 
@@ -36,7 +36,7 @@ const HOUR: u64 = 60 * MINUTE;
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct SsoConfig {
-    /// The provider at which people log in.
+    /// The provider at which users log in.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub users: Option<UserProvider>,
     /// The providers whose ID tokens can be exchanged.
@@ -197,7 +197,7 @@ enum InvalidBinding {
 }
 
 impl TrustedIssuer<'_> {
-    /// Returns the rights of an identity with these verified claims, and the IDs of the bindings that grant them.
+    /// Returns the permissions of an identity with these verified claims, and the IDs of the bindings that grant them.
     ///
     /// The role is `role`, or else the highest one of the matching bindings. The namespaces are those in which the identity has at
     /// least that role. Returns `None` if there are none.

@@ -28,13 +28,13 @@ impl TrustRevisions {
 /// The cluster's trusted CAs, revoked certificates, and servers.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct TrustResponse {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The certificates of the CAs.
     pub bundle: Bundle,
     /// The CA that issues certificates.
     pub signer: Fingerprint,
-    /// The revoked certificates, which must be refused although a trusted CA has issued them.
+    /// The revoked certificates, which must be rejected although a trusted CA has issued them.
     #[serde(default, skip_serializing_if = "Revocations::is_empty")]
     pub revoked: Revocations,
     /// The cluster's servers, by name.
@@ -59,7 +59,7 @@ pub enum RotationPhase {
 pub struct CaCertificateStatus {
     /// The CA's fingerprint.
     pub fingerprint: Fingerprint,
-    /// The time when it expires, in milliseconds since 1970 (UTC).
+    /// The time when it expires, in Unix milliseconds.
     pub expires: Timestamp,
     /// True if it issues certificates. A CA that does not is only trusted.
     pub signs: bool,
@@ -68,11 +68,11 @@ pub struct CaCertificateStatus {
 /// The cluster's CAs, and the progress of a rotation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct CaStatus {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The CAs.
     pub authorities: Vec<CaCertificateStatus>,
-    /// The phase of the rotation; absent if none is under way.
+    /// The phase of the rotation; absent if none is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<RotationPhase>,
     /// The earliest time at which the new CA starts issuing certificates, in Unix milliseconds.

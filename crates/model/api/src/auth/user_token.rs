@@ -11,7 +11,7 @@ use crate::{Role, SshKey, Validity};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct TokenVerifier {
-    /// The token's id.
+    /// The token's ID.
     pub id: TokenId,
     /// The hash of its secret.
     pub hash: TokenHash,
@@ -27,7 +27,7 @@ pub struct UserTokenRequest {
     pub name: Name,
     /// The data that verifies the token.
     pub token: TokenVerifier,
-    /// The token's rights.
+    /// The token's permissions.
     pub role: Role,
     /// The namespaces that the token may change; all if empty.
     #[serde(default)]
@@ -77,11 +77,11 @@ pub struct AdminTokenRequest {
 pub struct UserTokenStatus {
     /// The name of the user.
     pub name: Name,
-    /// The token's rights.
+    /// The token's permissions.
     pub role: Role,
     /// The namespaces that the token may change; all if empty.
     pub namespaces: BTreeSet<Name>,
-    /// The time when it was created, in milliseconds since 1970 (UTC).
+    /// The time when it was created, in Unix milliseconds.
     pub created: Timestamp,
     /// The user who created it.
     pub by: String,
@@ -93,8 +93,7 @@ pub struct UserTokenStatus {
 }
 
 impl UserTokenStatus {
-    /// The header with which a server warns that the request's token expires soon. Its value is the time of that, in
-    /// milliseconds since 1970.
+    /// The header with which a server warns that the request's token expires soon. Its value is the time of that, in Unix milliseconds.
     pub const EXPIRY_HEADER: &'static str = "icefield-token-expires";
 
     /// The time before a token's expiry at which the warnings begin: 14 days.
@@ -104,7 +103,7 @@ impl UserTokenStatus {
 /// The tokens of users and API clients.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct UserTokens {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The tokens, by name.
     pub tokens: Vec<UserTokenStatus>,

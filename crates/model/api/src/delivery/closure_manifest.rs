@@ -32,7 +32,7 @@ pub struct ManifestPath {
 /// The response to the publication of a closure.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClosureProgress {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The paths to upload before retrying the request. If empty, the closure is published.
     pub missing: Vec<StorePath>,

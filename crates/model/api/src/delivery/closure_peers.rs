@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// The nodes that have a closure or are fetching it, for a node that needs it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct ClosurePeers {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The closure's whole store path; absent if the asking node does not need the closure.
     #[serde(default, skip_serializing_if = "Option::is_none")]

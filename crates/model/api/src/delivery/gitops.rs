@@ -38,7 +38,7 @@ pub struct GitopsSource {
 }
 
 impl GitopsSource {
-    /// The shortest time between two fetches.
+    /// The minimum time between two fetches.
     pub const MIN_INTERVAL: Millis = Millis::new(5_000);
 }
 
@@ -59,7 +59,7 @@ pub struct GitopsStatus {
     pub stack: Option<StackName>,
     /// The branch.
     pub source: GitopsSource,
-    /// The user with whose rights it is applied; none in a cluster without users.
+    /// The user with whose permissions it is applied; none in a cluster without users.
     pub user: Option<Name>,
     /// The time of the next sync, in Unix milliseconds.
     pub due: Timestamp,
@@ -93,7 +93,7 @@ pub struct SyncReport {
 }
 
 impl SyncReport {
-    /// The most lines of [`Self::details`].
+    /// The maximum number of lines of [`Self::details`].
     pub const MAX_DETAILS: usize = 30;
 }
 
@@ -109,7 +109,7 @@ pub enum SyncOutcome {
     Drifted,
     /// The repository cannot be fetched.
     Unreachable,
-    /// The newest commit was refused, could not be built, or did not become healthy.
+    /// The newest commit was rejected, could not be built, or did not become healthy.
     Failed,
 }
 
@@ -129,9 +129,9 @@ impl SyncOutcome {
 /// All GitOps sources.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct GitopsSources {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
-    /// The time by the leader's clock, in milliseconds since 1970 (UTC).
+    /// The time by the leader's clock, in Unix milliseconds.
     pub now: Timestamp,
     /// The sources.
     pub sources: Vec<GitopsStatus>,

@@ -6,14 +6,14 @@ use serde::{Deserialize, Serialize};
 pub struct FilePart;
 
 impl FilePart {
-    /// The most bytes of a part.
+    /// The maximum size in bytes of a part.
     pub const MAX_BYTES: usize = 4 << 20;
 }
 
 /// The progress of a package upload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PackageProgress {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The number of bytes that have arrived. The next part begins there.
     pub received: u64,

@@ -120,7 +120,7 @@ pub enum RepositoryStep {
 /// The repositories that a user may read.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Repositories {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The repositories by name.
     pub repositories: BTreeMap<RepositoryName, Repository>,

@@ -18,7 +18,7 @@ pub struct AgentUrl {
     port: u16,
 }
 
-/// The error for a text that is not an [`AgentUrl`].
+/// An error from parsing an [`AgentUrl`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("invalid agent URL {text:?}: expected a URL like https://10.0.0.11:34567")]
 pub struct InvalidAgentUrl {

@@ -68,7 +68,7 @@ pub struct SystemReport {
     /// The desired system: the one last assigned to the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system: Option<StorePath>,
-    /// The time when the node was told to run it; see [`icefield_plan::PlannedSystem::asked`].
+    /// The time when the node was assigned it; see [`icefield_plan::PlannedSystem::asked`].
     pub asked: Timestamp,
     /// The node's generation that names this system.
     pub generation: GenerationNumber,
@@ -94,9 +94,9 @@ pub struct SystemEntry {
     pub generation: GenerationNumber,
     /// The system.
     pub system: StorePath,
-    /// The time when the node was told to run it, in milliseconds since 1970 (UTC).
+    /// The time when the node was assigned it, in Unix milliseconds.
     pub asked: Timestamp,
-    /// The time of the outcome, in milliseconds since 1970 (UTC).
+    /// The time of the outcome, in Unix milliseconds.
     pub at: Timestamp,
     /// The outcome, for which [`SystemState::is_final`] is true.
     pub outcome: SystemState,
@@ -108,13 +108,13 @@ pub struct SystemEntry {
 /// The systems that were assigned to a node, newest first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeHistory {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The node.
     pub node: Name,
     /// The outcomes; the cluster keeps the last twenty.
     pub entries: Vec<SystemEntry>,
-    /// The state that an outdated response is from; absent unless the request allowed one (`stale=true`).
+    /// The freshness of a stale read; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,
 }
@@ -136,7 +136,7 @@ pub struct BaseStatus {
     pub pending: u32,
     /// The number of nodes that keep another system, because they are lost, have failed after the rollout, or were switched by hand.
     pub held: u32,
-    /// The rollout that is under way, or the last one. Its revisions are hashes of systems.
+    /// The rollout in progress, or the last one. Its revisions are hashes of systems.
     pub rollout: RolloutStatus,
 }
 
@@ -154,7 +154,7 @@ impl BaseStatus {
 /// The response to a [`crate::RolloutAction`] on a base.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BaseRolloutResponse {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The base.
     pub base: Name,
@@ -165,15 +165,15 @@ pub struct BaseRolloutResponse {
 /// The rollouts of a base.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct BaseHistory {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The base.
     pub base: Name,
     /// The systems, by the revisions that [`Self::rollouts`] uses.
     pub systems: BTreeMap<Revision, StorePath>,
-    /// The last rollouts, newest first. The first one is under way, or was the last.
+    /// The last rollouts, newest first. The first one is in progress, or was the last.
     pub rollouts: Vec<RolloutEntry>,
-    /// The state that an outdated response is from; absent unless the request allowed one (`stale=true`).
+    /// The freshness of a stale read; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,
 }

@@ -11,7 +11,7 @@ use crate::Line;
 /// An agent's measurement of its machine's clock.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ClockReport {
-    /// The time of the measurement by that clock, in milliseconds since 1970.
+    /// The time of the measurement by that clock, in Unix milliseconds.
     pub at: Timestamp,
     /// The state of the synchronisation.
     pub state: ClockState,
@@ -39,7 +39,7 @@ pub struct ClockBound {
     /// The clock's grade, which its error stays within until the next report; absent beyond 100 s.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grade: Option<Nanos>,
-    /// The time since when the error has been within the grade, in milliseconds since 1970.
+    /// The time since when the error has been within the grade, in Unix milliseconds.
     pub since: Timestamp,
 }
 
@@ -55,7 +55,7 @@ pub enum ClockState {
     Unsynchronised,
     /// The sources disagree, and none has a majority.
     Conflict,
-    /// The time daemon does not answer.
+    /// The time daemon does not respond.
     NoDaemon,
 }
 
@@ -64,7 +64,7 @@ pub enum ClockState {
 pub struct ServerTime {
     /// The clock's ID. Only readings of the same clock are comparable.
     pub clock: u32,
-    /// The time, in milliseconds since 1970. It never jumps.
+    /// The time, in Unix milliseconds. It never jumps.
     pub now: Timestamp,
 }
 

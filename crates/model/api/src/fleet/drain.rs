@@ -8,7 +8,7 @@ use crate::NodeState;
 /// A preview of a node's drain, or the remaining work of one in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct DrainReport {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The node.
     pub node: Name,

@@ -11,7 +11,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 #[serde(transparent)]
 pub struct Driver(String);
 
-/// The error for a text that is not a [`Driver`].
+/// An error from parsing a [`Driver`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid driver: expected a name like exec, or a user like user:postgres")]
 pub struct InvalidDriver;

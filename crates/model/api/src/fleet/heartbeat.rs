@@ -18,8 +18,7 @@ use crate::{
 /// newtype, and every list has a limit. Longer lists are rejected, except that drift is truncated to [`Heartbeat::MAX_DRIFT`] entries.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Heartbeat {
-    /// The time when the agent was started, in milliseconds since 1970. It distinguishes the agent's reports from those
-    /// of the agent before it.
+    /// The time when the agent was started, in Unix milliseconds. It distinguishes the agent's reports from those of the agent before it.
     pub started: Timestamp,
     /// The number of this report, greater than all earlier ones since the agent was started.
     pub number: u64,
@@ -67,7 +66,7 @@ pub struct Heartbeat {
         deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_FOREIGN_PORTS }>"
     )]
     pub foreign_ports: Vec<u16>,
-    /// The replicas with `memory = auto()` that were just killed for want of memory, each with its limit.
+    /// The replicas with `memory = auto()` that were just OOM-killed, each with its limit.
     #[serde(
         default,
         skip_serializing_if = "Vec::is_empty",
@@ -120,19 +119,19 @@ pub struct Heartbeat {
 }
 
 impl Heartbeat {
-    /// The most drivers that a node may report.
+    /// The maximum number of drivers that a node may report.
     pub const MAX_DRIVERS: usize = 256;
-    /// The most replicas that a node may report, and the most services whose endpoints they use.
+    /// The maximum number of replicas that a node may report, and the maximum number of services whose endpoints they use.
     pub const MAX_REPLICAS: usize = 10_000;
-    /// The most entries of drift that are kept.
+    /// The maximum number of entries of drift that are kept.
     pub const MAX_DRIFT: usize = 50;
-    /// The most foreign ports that are kept.
+    /// The maximum number of foreign ports that are kept.
     pub const MAX_FOREIGN_PORTS: usize = 256;
-    /// The most entries of [`Self::killed`].
+    /// The maximum number of entries of [`Self::killed`].
     pub const MAX_KILLED: usize = 64;
-    /// The most replicas with logs that are kept.
+    /// The maximum number of replicas with logs that are kept.
     pub const MAX_ARCHIVED_LOGS: usize = 256;
-    /// The most copies of volumes that are kept.
+    /// The maximum number of copies of volumes that are kept.
     pub const MAX_COPIES: usize = 256;
     /// The maximum number of failing log sinks that are kept.
     pub const MAX_LOG_SINKS: usize = 64;
@@ -213,13 +212,13 @@ pub struct ReplicaReport {
     pub restart: u64,
     /// Its state.
     pub state: ReplicaState,
-    /// The id of its process.
+    /// Its PID.
     pub pid: Option<u32>,
     /// The time that it has been in this state.
     pub since: Millis,
     /// The number of restarts after its process exited unexpectedly.
     pub restarts: u32,
-    /// True if it is in a crash loop. [`Self::state`] is then that of its present process.
+    /// True if it is in a crash loop. [`Self::state`] is then that of its current process.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub crash_loop: bool,
     /// The key of a volume that takes more space than its declared size.

@@ -47,7 +47,7 @@ pub enum NodeAction {
     Drain,
     /// Mark the node schedulable again.
     Uncordon,
-    /// Go back to the last NixOS system that was healthy on the node, and keep it until the node's base gets another one.
+    /// Roll back to the last NixOS system that was healthy on the node, and keep it until the node's base gets another one.
     Rollback,
     /// Remove the node. Rejected unless it is lost, or drained and empty.
     Remove,
@@ -58,7 +58,7 @@ pub enum NodeAction {
 /// The addresses from which replicas may be reached.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeAddresses {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The IP address or host name of each node that was not removed.
     pub addresses: Vec<String>,

@@ -12,7 +12,7 @@ use crate::Line;
 pub struct NodeCondition {
     /// The machine.
     pub machine: Identity,
-    /// The time when it began, in milliseconds since 1970 (UTC).
+    /// The time when it began, in Unix milliseconds.
     pub since: Timestamp,
     /// The kind, with its details.
     #[serde(flatten)]
@@ -29,7 +29,7 @@ pub enum NodeConditionKind {
     FullDisk(FullDisk),
     /// The certificate expires soon, because automatic renewal has not happened.
     CertificateExpiring {
-        /// The time when the certificate expires, in milliseconds since 1970 (UTC).
+        /// The time when the certificate expires, in Unix milliseconds.
         ends: Timestamp,
     },
     /// The node's clock drifts relative to its server's. At 20,000 parts per million, leases are no longer safe.

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 /// A past generation of a node, as its agent has stored it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PastGeneration {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The generation.
     pub generation: Generation,

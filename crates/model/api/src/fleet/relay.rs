@@ -59,6 +59,6 @@ pub enum NodeResponse {
     Delegated(Box<HeartbeatReply>),
     /// The response to a metrics sample.
     Sampled(SampleResponse),
-    /// A refusal.
+    /// A rejection.
     Rejected(ErrorBody),
 }

@@ -7,7 +7,7 @@ use crate::{Condition, FullDisk};
 /// The servers of a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Servers {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The servers, by name.
     pub servers: Vec<ServerEntry>,
@@ -57,7 +57,7 @@ pub struct JoinRequest {
 /// The response to a [`JoinRequest`]. The new server then receives the state, and gets its vote when it has caught up.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JoinResponse {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The new server's Raft ID.
     pub number: u64,
@@ -86,7 +86,7 @@ pub struct KnownServer {
 }
 
 impl KnownServer {
-    /// The most servers that are remembered. This is more than a cluster can have, even while servers are replaced.
+    /// The maximum number of servers that are remembered. This is more than a cluster can have, even while servers are replaced.
     pub const MAX_COUNT: usize = 32;
 
     /// Returns the URLs of `servers`, followed by those of `named` that are not among them.

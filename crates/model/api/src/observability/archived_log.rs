@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 /// The logs of a service's replicas that no longer run where they were.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ArchivedLogs {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The logs, by replica and node.
     pub logs: Vec<ArchivedLog>,

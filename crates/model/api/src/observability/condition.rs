@@ -23,7 +23,7 @@ pub struct Condition {
     /// The suggested next step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
-    /// The time when it began, in milliseconds since 1970 (UTC), if that is known.
+    /// The time when it began, in Unix milliseconds, if that is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub since: Option<Timestamp>,
 }
@@ -72,7 +72,7 @@ pub enum ConditionKind {
     RolloutFailed,
     /// The last run of a job has failed.
     JobFailed,
-    /// The run of a job cannot start, or is still under way when the next one is due.
+    /// The run of a job cannot start, or is still in progress when the next one is due.
     JobOverdue,
     /// Gateways return 5xx for many requests to a service.
     HighErrorRate,
@@ -131,7 +131,7 @@ impl fmt::Display for ConditionKind {
 pub struct Alert {
     /// The version of the message's format.
     pub schema: u32,
-    /// The time when it was sent, in milliseconds since 1970 (UTC).
+    /// The time when it was sent, in Unix milliseconds.
     pub at: Timestamp,
     /// The cluster.
     pub cluster: Name,

@@ -79,7 +79,7 @@ pub struct NetworkCounters {
 pub struct LastExit {
     /// The exit code; 128 + N if it was killed by signal N.
     pub code: i32,
-    /// True if it was killed for want of memory.
+    /// True if it was OOM-killed.
     pub out_of_memory: bool,
 }
 

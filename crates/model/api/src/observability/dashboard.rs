@@ -50,7 +50,7 @@ pub struct LiveNode {
 pub struct LiveService {
     /// The desired revision.
     pub revision: Revision,
-    /// The wanted number of replicas.
+    /// The desired number of replicas.
     pub desired: u32,
     /// The number of healthy replicas.
     pub healthy: u32,
@@ -64,7 +64,7 @@ pub struct LiveService {
     /// The message of a replica that is not healthy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
-    /// The share of its requests that have failed in the last minutes, in thousandths.
+    /// The fraction of its requests that have failed in the last minutes, in thousandths.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub errors: Option<u16>,
     /// The most severe alert among its SLOs.

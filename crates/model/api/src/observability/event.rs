@@ -9,7 +9,7 @@ use crate::{Stale, StateVersion};
 pub struct Event {
     /// The sequence number.
     pub number: u64,
-    /// The time of the event, in milliseconds since 1970 (UTC).
+    /// The time of the event, in Unix milliseconds.
     pub at: Timestamp,
     /// The error bound of that time; absent if the leader's clock had none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -109,14 +109,14 @@ pub struct NoteRequest {
 }
 
 impl NoteRequest {
-    /// The longest note, in bytes.
+    /// The maximum note length, in bytes.
     pub const MAX_BYTES: usize = 1_024;
 }
 
 /// The response to a note.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct NoteResponse {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The first version of the state that contains the note.
     pub version: StateVersion,
@@ -125,11 +125,11 @@ pub struct NoteResponse {
 /// Events in the order they happened.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Events {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The events. The cluster keeps the last thousand, and also the last three hundred about successful scheduled runs.
     pub events: Vec<Event>,
-    /// The state that an outdated response is from; absent unless the request allowed one (`stale=true`).
+    /// The freshness of a stale read; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,
 }

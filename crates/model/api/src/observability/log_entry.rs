@@ -3,8 +3,8 @@ use icefield_spec::Timestamp;
 /// The content type of a log in which each line begins with its time; see [`LogEntry`].
 pub const TIMED_LOG: &str = "text/plain; charset=utf-8; lines=timed";
 
-/// A line of a log with times: `1798113600123 GET / 200`. The number is the time in milliseconds since 1970, or `-` if it is unknown.
-/// An empty line means that there is no more output for now.
+/// A line of a log with times: `1798113600123 GET / 200`. The number is the time in Unix milliseconds, or `-` if it is unknown. An empty
+/// line means that there is no more output for now.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogEntry<'a> {
     /// A line that a replica wrote.

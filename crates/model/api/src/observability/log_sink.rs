@@ -12,10 +12,10 @@ pub struct LogSinkFailure {
     /// The current delivery error, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<Line>,
-    /// The number of lines that it has refused lately.
+    /// The number of lines that it has rejected recently.
     #[serde(default, skip_serializing_if = "is_default")]
     pub refused: u64,
-    /// The reason for the last refusal.
+    /// The reason for the last rejection.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refusal: Option<Line>,
     /// The amount of log output recently deleted before the sink accepted it.

@@ -31,7 +31,7 @@ pub struct NodeSample {
     #[serde(default, deserialize_with = "bounded::first::<_, _, { Heartbeat::MAX_REPLICAS }>")]
     #[schemars(with = "Vec<(String, Millis)>")]
     pub starts: Vec<(ReplicaId, Millis)>,
-    /// The used share of the disk with the agent's directory, from 0 to 1.
+    /// The used fraction of the disk with the agent's directory, from 0 to 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk: Option<f32>,
     /// The round trips to another node.
@@ -68,9 +68,9 @@ pub struct ServiceSample {
 }
 
 impl ServiceSample {
-    /// The most buckets of a histogram.
+    /// The maximum number of buckets of a histogram.
     pub const BUCKETS: usize = 64;
-    /// The most gauges and counters.
+    /// The maximum number of gauges and counters.
     pub const VALUES: usize = 16;
 }
 

@@ -9,11 +9,11 @@ use serde::{Deserialize, Serialize};
 /// The measurements of one subject over time.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct TimeSeries {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The source of the values.
     pub source: SeriesSource,
-    /// The times of the points, rising, in milliseconds since 1970 (UTC).
+    /// The times of the points, rising, in Unix milliseconds.
     pub times: Vec<Timestamp>,
     /// The values at these times, by name; null where nothing was measured. docs/observability.md lists the names.
     pub values: BTreeMap<String, Vec<Option<f32>>>,

@@ -11,7 +11,7 @@ use crate::Line;
 /// The SLIs and SLOs of services.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct SloReport {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The window of the SLIs. Each SLO has its own.
     pub window: Millis,
@@ -24,7 +24,7 @@ pub struct SloReport {
 pub struct ServiceSlos {
     /// The service.
     pub service: ServiceName,
-    /// The share of the time with a healthy replica, from 0 to 1.
+    /// The fraction of the time with a healthy replica, from 0 to 1.
     pub availability: Option<f64>,
     /// The number of replicas that have started.
     pub starts: u64,
@@ -34,11 +34,11 @@ pub struct ServiceSlos {
     pub slowest_start_seconds: Option<f64>,
     /// The number of requests.
     pub requests: Option<f64>,
-    /// The share of requests that have failed, from 0 to 1.
+    /// The fraction of requests that have failed, from 0 to 1.
     pub errors: Option<f64>,
     /// The declared deadline.
     pub deadline: Option<Millis>,
-    /// The share of requests that have succeeded within the deadline, from 0 to 1.
+    /// The fraction of requests that have succeeded within the deadline, from 0 to 1.
     pub in_time: Option<f64>,
     /// The fraction of requests that clock error makes impossible to classify as in time or late. The rest missed the deadline. Absent
     /// unless the service declares `deadline_from`.
@@ -48,11 +48,11 @@ pub struct ServiceSlos {
     pub jitter_seconds: Option<f64>,
     /// A recent error from scraping its metrics.
     pub problem: Option<Line>,
-    /// Its objectives.
+    /// Its SLOs.
     pub objectives: Vec<ObjectiveStatus>,
 }
 
-/// The state of an objective.
+/// The state of an SLO.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ObjectiveStatus {
     /// Its name.
@@ -61,7 +61,7 @@ pub struct ObjectiveStatus {
     pub declared: Objective,
     /// The ratio of good events in its window, from 0 to 1; absent if there is no data.
     pub good: Option<f64>,
-    /// The share of its error budget that is left. It is negative once the objective is missed.
+    /// The fraction of its error budget that is left. It is negative once the SLO is missed.
     pub budget_left: f64,
     /// The recent burn rate; at 1, the budget lasts exactly for the window.
     pub burn_rate: f64,

@@ -14,16 +14,16 @@ use crate::{
 /// The status of the cluster.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Status {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The watch index, which increases with every status change. A watch blocks until it exceeds a given value. Stale reads have a
     /// separate index.
     pub index: u64,
     /// The cluster's name; none before the first apply.
     pub cluster: Option<Name>,
-    /// The URL of the server that answered.
+    /// The URL of the server that responded.
     pub api: String,
-    /// The name of the leading server, if there is one.
+    /// The name of the leader, if there is one.
     pub leader: Option<String>,
     /// The revision of the applied spec.
     pub revision: Option<Revision>,
@@ -32,7 +32,7 @@ pub struct Status {
     /// The active conditions, most severe first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
-    /// The rebalancing that is under way.
+    /// The rebalancing in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rebalance: Option<RebalanceStatus>,
     /// The capacity reserved for forecast replicas.
@@ -54,7 +54,7 @@ pub struct Status {
     /// The stack of each service, job and log sink that is not the fleet's.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub declared_by: BTreeMap<ServiceName, StackName>,
-    /// The state that an outdated response is from; absent unless the request allowed one (`stale=true`).
+    /// The freshness of a stale read; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,
 }
@@ -64,7 +64,7 @@ pub struct Status {
 pub struct HoldStatus {
     /// The nodes, by name.
     pub nodes: Vec<Name>,
-    /// The time when the first of them was held, in milliseconds since 1970 (UTC).
+    /// The time when the first of them was held, in Unix milliseconds.
     pub since: Timestamp,
     /// The time when the first of them are declared lost if they stay unreachable, in Unix milliseconds. The others follow in batches.
     pub until: Timestamp,
@@ -84,7 +84,7 @@ pub struct ServerStatus {
 }
 
 impl ServerStatus {
-    /// The header with the leader's URL, in answers that a server has forwarded from the leader.
+    /// The header with the leader's URL, in responses that a server has forwarded from the leader.
     pub const LEADER_HEADER: &str = "icefield-leader";
 }
 
@@ -104,7 +104,7 @@ pub struct ServiceStatus {
     /// The service's priority. When capacity is short, services of lower priority are preempted.
     #[serde(default, skip_serializing_if = "is_default")]
     pub priority: i32,
-    /// The wanted number of replicas; for a daemon, the number of nodes that fit.
+    /// The desired number of replicas; for a daemon, the number of nodes that fit.
     pub desired: u32,
     /// The minimum and maximum replica count, if the service is autoscaled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -125,7 +125,7 @@ pub struct ServiceStatus {
     /// [`ReplicaState::Unknown`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub unknown: u32,
-    /// The rollout that is under way, or the last one.
+    /// The rollout in progress, or the last one.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rollout: Option<RolloutStatus>,
     /// The replicas, by index: the declared ones, and others that still have to stop.
@@ -135,15 +135,15 @@ pub struct ServiceStatus {
 /// The status of a rollout.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RolloutStatus {
-    /// The revision before; none for a new service.
+    /// The previous revision; none for a new service.
     pub from: Option<Revision>,
-    /// The revision after.
+    /// The new revision.
     pub to: Revision,
     /// The rollout's state.
     pub state: RolloutState,
     /// The reason for the state, or the condition that the rollout waits for.
     pub message: String,
-    /// The current phase; absent if the rollout is not under way.
+    /// The current phase; absent if the rollout is not in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<RolloutPhase>,
     /// True if a user has paused it.
@@ -154,7 +154,7 @@ pub struct RolloutStatus {
     pub restarted: Option<u32>,
     /// The time of its last transition (step, pause or completion), in Unix milliseconds.
     pub since: Timestamp,
-    /// The time when it started, in milliseconds since 1970 (UTC).
+    /// The time when it started, in Unix milliseconds.
     pub started: Timestamp,
 }
 
@@ -162,7 +162,7 @@ pub struct RolloutStatus {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum RolloutState {
-    /// The rollout is under way.
+    /// The rollout is in progress.
     Progressing,
     /// Every replica has the new revision and is healthy.
     Done,
@@ -185,7 +185,7 @@ pub struct ReplicaStatus {
     pub node: Option<Name>,
     /// Its state.
     pub state: ReplicaState,
-    /// The id of its process.
+    /// Its PID.
     pub pid: Option<u32>,
     /// The replica's ports, by name.
     pub ports: BTreeMap<Name, u16>,
@@ -262,7 +262,7 @@ pub struct NodeStatus {
     /// True if a machine has a certificate for this name, so that no other one can join under it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub enrolled: bool,
-    /// The time when its agent was started, by the node's own clock, in milliseconds since 1970.
+    /// The time when its agent was started, by the node's own clock, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started: Option<Timestamp>,
     /// Its allocatable CPU.

@@ -9,11 +9,11 @@ use crate::protocol::bounded;
 /// The resources that the replicas of some nodes use.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Usage {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
-    /// The nodes whose agents have answered.
+    /// The nodes whose agents have responded.
     pub nodes: Vec<NodeUsage>,
-    /// The nodes whose agents have not answered in time.
+    /// The nodes whose agents have not responded in time.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unreachable: Vec<Name>,
 }

@@ -9,7 +9,7 @@ pub struct IdempotencyKey(String);
 impl IdempotencyKey {
     /// The header that carries it.
     pub const HEADER: &str = "idempotency-key";
-    /// The longest key, in bytes.
+    /// The maximum key length, in bytes.
     pub const MAX_BYTES: usize = 128;
 
     /// Generates a key that no other request has.

@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 pub struct Line(String);
 
 impl Line {
-    /// The longest line, in bytes.
+    /// The maximum line length, in bytes.
     pub const MAX_BYTES: usize = 1_000;
 
     /// Returns true if a terminal shows the character as it is, in its place.

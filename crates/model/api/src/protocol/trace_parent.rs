@@ -4,9 +4,9 @@ use std::str::FromStr;
 /// A span of a trace, as the header `traceparent` names it: <https://www.w3.org/TR/trace-context/#traceparent-header>.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TraceParent {
-    /// The id of the trace; never 0.
+    /// The ID of the trace; never 0.
     pub trace: u128,
-    /// The id of the span; never 0.
+    /// The ID of the span; never 0.
     pub span: u64,
 }
 
@@ -15,7 +15,7 @@ impl TraceParent {
     pub const HEADER: &str = "traceparent";
     /// The name of the environment variable with the same content.
     pub const VARIABLE: &str = "TRACEPARENT";
-    /// The header of a node's plan with the spans of replicas that are to start: `web/0=00-…-01,web/3=00-…-01`.
+    /// The header of a node's config with the spans of replicas that are to start: `web/0=00-…-01,web/3=00-…-01`.
     pub const OF_REPLICAS: &str = "icefield-traces";
 }
 

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub enum ScaleReason {
     /// The measured load is off its target.
     Load {
-        /// The part of the target that needs the most replicas, such as `cpu`.
+        /// The part of the target that needs the maximum number of replicas, such as `cpu`.
         signal: String,
         /// The load of the replicas before the change, in percent of the target.
         percent: u32,
@@ -112,7 +112,7 @@ pub enum ForecastUse {
 /// The past and forecast load of a service, and the autoscaler's reaction.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Forecast {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The service.
     pub service: ServiceName,
@@ -132,7 +132,7 @@ pub struct Forecast {
     pub follows_trend: bool,
     /// The 99th percentile of its replicas' startup time.
     pub start: Millis,
-    /// The use of its forecasts.
+    /// The usage of its forecasts.
     pub forecasts: ForecastUse,
     /// The number of forecasts that called for a scale-up during this leader's term.
     pub judged: u32,
@@ -171,7 +171,7 @@ pub struct ExpectedLoad {
 /// The results of all rules on a service's own history.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Replay {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The service.
     pub service: ServiceName,
@@ -183,7 +183,7 @@ pub struct Replay {
     pub measured: Millis,
     /// The time that a replica takes to start.
     pub start: Millis,
-    /// The share of the demand that may be lost, from 0 to 1.
+    /// The fraction of the demand that may be lost, from 0 to 1.
     pub budget: f64,
     /// The result of each rule.
     pub outcomes: Vec<RuleOutcome>,
@@ -198,9 +198,9 @@ pub struct RuleOutcome {
     pub rule: ScalingRule,
     /// The mean number of replicas of the declared size, including those that were starting.
     pub replicas: f64,
-    /// The share of their capacity that was not used, from 0 to 1.
+    /// The fraction of their capacity that was not used, from 0 to 1.
     pub unused: f64,
-    /// The share of the demand that was beyond the capacity of the ready replicas, from 0 to 1.
+    /// The fraction of the demand that was beyond the capacity of the ready replicas, from 0 to 1.
     pub lost: f64,
     /// The number of changes.
     pub changes: u32,

@@ -8,13 +8,13 @@ use crate::Stale;
 /// The placement explanation for each replica of a service.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ServiceExplanation {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The service.
     pub service: ServiceName,
     /// Its replicas, by index.
     pub replicas: Vec<ExplainedReplica>,
-    /// The state that an outdated response is from; absent unless the request allowed one (`stale=true`).
+    /// The freshness of a stale read; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,
 }

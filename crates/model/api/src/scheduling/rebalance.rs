@@ -14,7 +14,7 @@ pub struct RebalanceRequest {
     /// The time to search, in seconds: from 1 to [`Self::MAX_SECONDS`]; 5 by default.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub seconds: Option<u64>,
-    /// The most replicas that may move; by default a tenth of the placed ones, but at least 10.
+    /// The maximum number of replicas that may move; by default a tenth of the placed ones, but at least 10.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub moves: Option<u32>,
     /// The solvers; `search` by default.
@@ -32,7 +32,7 @@ impl RebalanceRequest {
     pub const MAX_AHEAD: Millis = Millis::new(24 * 3_600_000);
 }
 
-/// Asks for the placement problem, to solve it outside the servers.
+/// Requests the placement problem, to solve it outside the servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields, default)]
 pub struct RebalanceProblemRequest {
@@ -43,7 +43,7 @@ pub struct RebalanceProblemRequest {
 /// The placement problem in the form that the servers' own solvers get.
 #[derive(Debug, Clone, Serialize, Deserialize, JsonSchema)]
 pub struct RebalanceProblem {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The inputs that the problem was made from. Send them back with a layout.
     pub basis: ProblemBasis,
@@ -76,7 +76,7 @@ pub struct RebalanceLayout {
     pub solver: Name,
     /// For each replica of the problem, the index of its node, or null if it stays unplaced.
     pub layout: Vec<Option<u32>>,
-    /// The most replicas that may move; by default a tenth of the placed ones, but at least 10. Beyond it, the moves that gain
+    /// The maximum number of replicas that may move; by default a tenth of the placed ones, but at least 10. Beyond it, the moves that gain
     /// least are dropped.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moves: Option<u32>,
@@ -85,7 +85,7 @@ pub struct RebalanceLayout {
 /// A proposal for a better layout. Nothing moves until it is started.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RebalanceProposal {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The version of the state that it was made from.
     pub version: StateVersion,
@@ -114,7 +114,7 @@ pub struct RebalanceProposal {
 pub struct SolverOutcome {
     /// Its name.
     pub solver: String,
-    /// The cost of its layout, in points; absent if the checker has refused it.
+    /// The cost of its layout, in points; absent if the checker has rejected it.
     pub cost: Option<f64>,
     /// The number of replicas that its layout moves.
     pub moves: u32,
@@ -150,7 +150,7 @@ pub struct Reservation {
 }
 
 impl Reservation {
-    /// The most reservations in a cluster.
+    /// The maximum number of reservations in a cluster.
     pub const MAX: usize = 1_000;
 }
 
@@ -158,7 +158,7 @@ impl Reservation {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RebalanceStart {
-    /// The proposal's version. The start is refused if the spec, the nodes or the placement have changed since then.
+    /// The proposal's version. The start is rejected if the spec, the nodes or the placement have changed since then.
     pub version: StateVersion,
     /// The proposal's changes, or some of them.
     pub changes: Vec<Change>,
@@ -167,7 +167,7 @@ pub struct RebalanceStart {
     pub reservations: Vec<Reservation>,
 }
 
-/// Stops the rebalancing that is under way, and gives up all reservations. Replicas that have moved stay where they are.
+/// Stops the rebalancing in progress, and gives up all reservations. Replicas that have moved stay where they are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct RebalanceStop {}
@@ -175,9 +175,9 @@ pub struct RebalanceStop {}
 /// The response to a start or a stop.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RebalanceResponse {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
-    /// The rebalancing that is under way now, if there is one.
+    /// The rebalancing in progress now, if there is one.
     pub rebalance: Option<RebalanceStatus>,
 }
 
@@ -185,7 +185,7 @@ pub struct RebalanceResponse {
 /// its rollouts may have.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RebalanceStatus {
-    /// The time when it was started, in milliseconds since 1970 (UTC).
+    /// The time when it was started, in Unix milliseconds.
     pub started: Timestamp,
     /// The number of replicas to move in total.
     pub moves: u32,

@@ -46,7 +46,7 @@ impl Sizing {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum SizeReason {
-    /// The measured use fits it; see [`Sizing::used`].
+    /// The measured usage fits it; see [`Sizing::used`].
     Use(Size),
     /// A replica uses this much memory, which is near its limit.
     NearLimit(Bytes),

@@ -12,11 +12,11 @@ use crate::{CopyProgress, Stale, VolumeFault};
 /// The local volumes of all nodes, in use or orphaned.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Volumes {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The volumes, by owner.
     pub volumes: Vec<VolumeStatus>,
-    /// The state that an outdated response is from; absent unless the request allowed one (`stale=true`).
+    /// The freshness of a stale read; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,
 }
@@ -41,7 +41,7 @@ pub struct VolumeStatus {
     /// The reason why the node's disk does not have this copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fault: Option<VolumeFault>,
-    /// The move to another node that is under way.
+    /// The move to another node in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moving: Option<VolumeMoving>,
 }
@@ -51,7 +51,7 @@ pub struct VolumeStatus {
 pub struct VolumeMoving {
     /// The other node.
     pub to: Name,
-    /// The time when it began, in milliseconds since 1970 (UTC).
+    /// The time when it began, in Unix milliseconds.
     pub since: Timestamp,
     /// The progress; absent until the other node has begun to copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -142,7 +142,7 @@ pub struct VolumeSize {
 /// The preview of a feasible volume move.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeMovePreview {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The node that has the volumes.
     pub from: Name,
@@ -193,7 +193,7 @@ pub struct VolumeDetach {
     pub key: Name,
 }
 
-/// The error for a text that is not a [`VolumeOwner`].
+/// An error from parsing a [`VolumeOwner`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("invalid volume owner: expected a replica like db/0, or a job like migrate")]
 pub struct InvalidVolumeOwner;

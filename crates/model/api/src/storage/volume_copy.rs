@@ -19,7 +19,7 @@ pub struct VolumeCopy {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(tag = "state", rename_all = "kebab-case")]
 pub enum CopyState {
-    /// It is under way.
+    /// It is in progress.
     Copying(CopyProgress),
     /// It is complete, equals the original, and is safely on disk.
     Done,

@@ -14,7 +14,7 @@ use crate::protocol::bounded;
 /// An agent's report of the data on its node.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 pub struct VolumeInventory {
-    /// All volumes on the disk, also those that the node's plan does not name.
+    /// All volumes on the disk, also those that the node's config does not name.
     #[serde(
         default,
         skip_serializing_if = "BTreeMap::is_empty",
@@ -57,7 +57,7 @@ pub struct StatefulReplica {
 /// A volume whose data directory exists on a node's disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct StoredVolume {
-    /// The metadata beside the data; absent if it is missing or damaged.
+    /// The metadata beside the data; absent if it is missing or corrupt.
     pub metadata: Option<VolumeMetadata>,
     /// True if a file system is mounted on the data directory.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -131,7 +131,7 @@ impl VolumeFault {
 }
 
 impl StoredVolume {
-    /// Returns the epoch of this copy; `None` if its metadata is damaged.
+    /// Returns the epoch of this copy; `None` if its metadata is corrupt.
     pub fn epoch(&self) -> Option<Epoch> {
         self.metadata.as_ref().map(|metadata| metadata.epoch)
     }

@@ -10,7 +10,7 @@ use crate::{Stack, PlanReport, Stale, StateVersion};
 pub struct ApplyRequest {
     /// The spec.
     pub spec: Spec,
-    /// True to apply the spec even if some replicas fit on no node. Otherwise such a spec is refused.
+    /// True to apply the spec even if some replicas fit on no node. Otherwise such a spec is rejected.
     #[serde(default)]
     pub allow_unplaced: bool,
     /// The precondition from the plan for this spec. If it no longer holds, the apply is rejected with what has changed. If absent, the
@@ -20,7 +20,7 @@ pub struct ApplyRequest {
     /// The stack that the spec replaces. Without it, that is the fleet's. All others stay as they are.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stack: Option<Stack>,
-    /// True to take over services and jobs that another stack has under the same names. Otherwise that is refused.
+    /// True to take over services and jobs that another stack has under the same names. Otherwise that is rejected.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub take_over: bool,
 }
@@ -40,16 +40,16 @@ impl ApplyRequest {
 /// The state that a plan was computed from, for optimistic concurrency. An apply that carries it is rejected if it would no longer match
 /// the plan.
 ///
-/// The behaviour of replicas (crashes, restarts, health) is not part of it, and so never causes a refusal.
+/// The behaviour of replicas (crashes, restarts, health) is not part of it, and so never causes a rejection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PlanBasis {
-    /// The revision of the spec that was in force; none if there was none yet.
+    /// The revision of the spec that was applied; none if there was none yet.
     pub spec: Option<Revision>,
-    /// The hash of the plan's changes and of the replicas that fit on no node. Without it, the apply is refused only if
-    /// another spec was applied in between, and not for other changes of the plan, such as lost nodes or moved replicas.
+    /// The hash of the plan's changes and of the replicas that fit on no node. Without it, the apply is rejected only if another spec was
+    /// applied in between, and not for other changes of the plan, such as lost nodes or moved replicas.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub plan: Option<Revision>,
-    /// The number of the last event at that time. A refusal lists the events since then.
+    /// The number of the last event at that time. A rejection lists the events since then.
     #[serde(default)]
     pub event: u64,
 }
@@ -57,7 +57,7 @@ pub struct PlanBasis {
 /// The result of an apply.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct ApplyResponse {
-    /// The version of the answer's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The revision of the applied spec.
     pub revision: Revision,
@@ -65,21 +65,21 @@ pub struct ApplyResponse {
     pub version: StateVersion,
     /// The changes. They are not stored, so the response to a retry shows only what remains to change.
     pub report: PlanReport,
-    /// The id of the apply's trace, if the cluster exports traces.
+    /// The ID of the apply's trace, if the cluster exports traces.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub trace: Option<String>,
 }
 
-/// The specs that were put in force, newest first.
+/// The specs that were applied, newest first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct History {
-    /// The version of the answer's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The entries; the cluster keeps the last hundred.
     pub entries: Vec<HistoryEntry>,
     /// The versions whose specs are kept and can be applied again, newest first.
     pub kept: Vec<StateVersion>,
-    /// The state that an outdated answer is from; absent unless the request allowed one (`stale=true`).
+    /// The freshness of a stale read; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,
 }
@@ -91,7 +91,7 @@ pub struct HistoryEntry {
     pub version: StateVersion,
     /// The spec's revision.
     pub revision: Revision,
-    /// The time of the apply, in milliseconds since 1970 (UTC).
+    /// The time of the apply, in Unix milliseconds.
     pub at: Timestamp,
     /// The names of the services that it added, changed or removed; at most the first [`Self::MAX_NAMED`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -111,7 +111,7 @@ pub struct HistoryEntry {
 }
 
 impl HistoryEntry {
-    /// The most services that an entry names.
+    /// The maximum number of services that an entry names.
     pub const MAX_NAMED: usize = 20;
 
     /// Returns true if all specs after the one with `revision` have changed other stacks than `part`. `entries` has the

@@ -22,7 +22,7 @@ pub struct ServiceEndpoints {
 /// The endpoints of all services, or the changes of them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct EndpointChanges {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The cluster's name; absent before the first apply.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -55,12 +55,12 @@ pub struct EndpointWatch {
     /// The services to watch, each with the hash of its known endpoints.
     #[serde(deserialize_with = "bounded::map::<_, _, _, { EndpointWatch::SERVICES }>")]
     pub services: BTreeMap<ServiceName, Option<Revision>>,
-    /// The longest time to wait for a change; at most five minutes.
+    /// The maximum time to wait for a change; at most five minutes.
     pub wait: Millis,
 }
 
 impl EndpointWatch {
-    /// The most services of one request.
+    /// The maximum number of services of one request.
     pub const SERVICES: usize = 50_000;
 }
 

@@ -21,16 +21,16 @@ pub struct JobStatus {
     /// The schedule by which it runs.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<Schedule>,
-    /// The time of its next scheduled run, in milliseconds since 1970 (UTC).
+    /// The time of its next scheduled run, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<Timestamp>,
-    /// The condition that the run under way waits for.
+    /// The condition that the run in progress waits for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
     /// True if the run waits for a service or another job that this job depends on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub follows: bool,
-    /// The run under way.
+    /// The run in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<JobRun>,
     /// The run that ended last.
@@ -47,12 +47,12 @@ pub struct JobRun {
     pub revision: Revision,
     /// The reason why it runs.
     pub cause: RunCause,
-    /// The time when the run was created, in milliseconds since 1970 (UTC).
+    /// The time when the run was created, in Unix milliseconds.
     pub requested: Timestamp,
-    /// The time when the first attempt began, in milliseconds since 1970 (UTC).
+    /// The time when the first attempt began, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub started: Option<Timestamp>,
-    /// The time when the run ended, in milliseconds since 1970 (UTC).
+    /// The time when the run ended, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<Timestamp>,
     /// The outcome, once the run has ended.
@@ -75,9 +75,9 @@ pub struct JobAttempt {
     /// The node that it runs or ran on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<Name>,
-    /// The time when it began, in milliseconds since 1970 (UTC).
+    /// The time when it began, in Unix milliseconds.
     pub began: Timestamp,
-    /// The time when the cluster learned that it had ended, in milliseconds since 1970 (UTC).
+    /// The time when the cluster learned that it had ended, in Unix milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<Timestamp>,
     /// The outcome, once the attempt has ended.
@@ -135,11 +135,11 @@ pub enum AttemptOutcome {
 /// All jobs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Jobs {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The jobs, by name.
     pub jobs: Vec<JobStatus>,
-    /// The state that an outdated response is from; absent unless the request allowed one (`stale=true`).
+    /// The freshness of a stale read; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,
 }
@@ -147,13 +147,13 @@ pub struct Jobs {
 /// A job and its past runs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JobHistory {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The job.
     pub job: JobStatus,
     /// The runs that have ended, newest first; the cluster keeps the last ten.
     pub runs: Vec<JobRun>,
-    /// The state that an outdated response is from; absent unless the request allowed one (`stale=true`).
+    /// The freshness of a stale read; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,
 }
@@ -166,7 +166,7 @@ pub struct JobRunRequest {}
 /// The response to a [`JobRunRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JobRunResponse {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The number of the run.
     pub run: u64,

@@ -10,7 +10,7 @@ use crate::{PlanBasis, PlannedScale};
 /// The changes that an apply would make.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct PlanReport {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The changes: first to declared objects, then to replicas.
     pub changes: Vec<PlannedChange>,
@@ -21,7 +21,7 @@ pub struct PlanReport {
     /// The services that `icefield service scale` has scaled, with the number in the file.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub scaled: Vec<PlannedScale>,
-    /// The sizes that the cluster chooses, and the declared ones that are far from the measured use.
+    /// The sizes that the cluster chooses, and the declared ones that are far from the measured usage.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub sizes: BTreeMap<ServiceName, crate::Sizing>,
     /// The basis of the plan, to send with the apply; absent without a cluster.
@@ -65,7 +65,7 @@ pub struct FieldChange {
     /// The new value; absent if the field is removed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub new: Option<String>,
-    /// The changed lines of a text: old ones begin with `-`, new ones with `+`.
+    /// The changed lines of a string: old ones begin with `-`, new ones with `+`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub lines: Vec<String>,
 }

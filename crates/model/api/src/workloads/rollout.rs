@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{RolloutState, RolloutStatus, Stale};
 
-/// The phase of a rollout that is under way.
+/// The phase of a rollout in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "kebab-case")]
 pub enum RolloutPhase {
@@ -31,7 +31,7 @@ pub enum RolloutAction {
     Resume,
     /// Promote the first replicas, so that the rollout goes on with the rest.
     Promote,
-    /// Go back to the last good revision. If the rollout is done, this is the good revision before the current one.
+    /// Roll back to the last good revision. If the rollout is done, this is the good revision before the current one.
     Undo,
     /// Try the declared revision again after it failed or was undone.
     Retry,
@@ -44,7 +44,7 @@ pub enum RolloutAction {
 }
 
 impl RolloutAction {
-    /// Returns true if the action is allowed while no rollout is under way.
+    /// Returns true if the action is allowed while no rollout is in progress.
     pub const fn may_begin(self) -> bool {
         matches!(self, Self::Retry | Self::Undo | Self::UndoTo(_) | Self::Restart | Self::RestartReplica(_))
     }
@@ -53,7 +53,7 @@ impl RolloutAction {
 /// The response to a [`RolloutAction`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RolloutResponse {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The service.
     pub service: ServiceName,
@@ -64,34 +64,34 @@ pub struct RolloutResponse {
 /// The rollouts of a service.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RolloutHistory {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The service.
     pub service: ServiceName,
-    /// The last rollouts, newest first. The first one is under way, or was the last.
+    /// The last rollouts, newest first. The first one is in progress, or was the last.
     pub rollouts: Vec<RolloutEntry>,
     /// The revisions available for a rollback, newest first.
     pub kept: Vec<Revision>,
-    /// The state that an outdated response is from; absent unless the request allowed one (`stale=true`).
+    /// The freshness of a stale read; absent unless the request allowed one (`stale=true`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub stale: Option<Stale>,
 }
 
-/// A past rollout, or the one that is under way.
+/// A past rollout, or the one in progress.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct RolloutEntry {
-    /// The revision before; none for a new service.
+    /// The previous revision; none for a new service.
     pub from: Option<Revision>,
-    /// The revision after.
+    /// The new revision.
     pub to: Revision,
     /// The rollout's state or outcome.
     pub state: RolloutState,
     /// The reason for the state, if there is one to report.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub message: String,
-    /// The time when it started, in milliseconds since 1970 (UTC).
+    /// The time when it started, in Unix milliseconds.
     pub started: Timestamp,
-    /// The time when it ended, in milliseconds since 1970 (UTC); absent while it is under way.
+    /// The time when it ended, in Unix milliseconds; absent while it is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ended: Option<Timestamp>,
 }

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub struct ScaleRequest {
     /// The number; none to return to the file's number.
     pub replicas: Option<u32>,
-    /// True to scale even if some replicas fit on no node. Otherwise that is refused.
+    /// True to scale even if some replicas fit on no node. Otherwise that is rejected.
     #[serde(default)]
     pub allow_unplaced: bool,
 }
@@ -20,7 +20,7 @@ pub struct Scale {
     pub replicas: u32,
     /// The file's number at the time when it was set.
     pub declared: u32,
-    /// The time when it was set, in milliseconds since 1970 (UTC).
+    /// The time when it was set, in Unix milliseconds.
     pub at: Timestamp,
     /// The user or program that set it: `user anna`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -30,7 +30,7 @@ pub struct Scale {
 /// The number of replicas of a service after a [`ScaleRequest`].
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct ScaleResponse {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The service.
     pub service: ServiceName,

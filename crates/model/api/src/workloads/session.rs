@@ -16,7 +16,7 @@ pub enum SessionRequest {
     Exec {
         /// The program and its arguments.
         command: Vec<String>,
-        /// True if the client sends standard input. Without it, the command has none.
+        /// True if the client sends stdin. Without it, the command has none.
         #[serde(default)]
         input: bool,
         /// The client's terminal, if the command gets one.
@@ -79,7 +79,7 @@ pub struct SessionEnd {
 }
 
 impl SessionRequest {
-    /// The longest request, in bytes. The kernel accepts no longer argument.
+    /// The maximum request length, in bytes. The kernel accepts no longer argument.
     pub const MAX_BYTES: usize = 128 << 10;
 }
 

@@ -25,7 +25,7 @@ pub struct Stack {
 }
 
 impl Stack {
-    /// The most bytes in the names and values of [`Self::variables`] together.
+    /// The maximum size in bytes of the names and values of [`Self::variables`] together.
     pub const VARIABLES: usize = 16 << 10;
 
     /// Creates the stack `name` for a spec that comes from no commit.
@@ -55,7 +55,7 @@ pub struct Release {
 /// The releases of a stack.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Releases {
-    /// The version of the response's format.
+    /// The schema version of the response.
     pub schema: u32,
     /// The latest releases, the current one first. Empty if the stack does not exist.
     pub releases: Vec<Release>,

@@ -46,7 +46,7 @@ pub(crate) async fn refresh_server_list(
                 () = tokio::time::sleep(servers.scale_interval(pause).mul_f64(part)) => pause = (pause * 2).min(INTERVAL),
             }
         }
-        match keyring.survey(&configured).await {
+        match keyring.discover(&configured).await {
             Ok(_) => servers.set_urls(keyring.content().urls(&configured)),
             Err(error) => {
                 tracing::warn!(%error, "this node does not trust most of the servers; it may have to join again");

@@ -333,7 +333,7 @@ async fn security(arguments: &AgentArgs) -> Result<Security, CommandError> {
             Some(found) if found == own => {
                 let keyring = saved_keyring(directory, content);
                 // Servers may have been removed while the agent was down, and must no longer be trusted.
-                if let Err(error) = keyring.survey(&servers).await {
+                if let Err(error) = keyring.discover(&servers).await {
                     tracing::warn!(%error, "this node does not trust most of the servers; it may have to rejoin");
                 }
                 Ok(Security::Tls(keyring))

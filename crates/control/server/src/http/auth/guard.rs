@@ -103,9 +103,9 @@ pub(crate) async fn body_budget(
 async fn admit(app: &Arc<App>, operation: &'static Operation, parts: &Parts) -> Result<Sender, ApiError> {
     let state = app.group.state().await;
     let mut verdict = authorize(app, &state, operation, parts);
-    // This server's state may be out of date, even if it has just become the leader. So no request is refused, and
-    // nothing is changed or returned, before the state is confirmed. There are too many heartbeats and plan requests of
-    // agents for that: their permission is only confirmed if it would be refused.
+    // This server's state may be out of date, even if it has just become the leader. So no request is rejected, and nothing is changed or
+    // returned, before the state is confirmed. There are too many heartbeats and config requests of agents for that: their permission is
+    // only confirmed if it would be rejected.
     let is_of_agent = token(&parts.headers).is_none();
     let many = is_of_agent && matches!(operation.kind, RequestKind::Heartbeat | RequestKind::NodeConfig);
     let confirms = !many && !is_stale(operation, parts);

@@ -80,7 +80,7 @@ impl LongRequest {
         if self.is_stream { response.map(|body| self.until_lost(body)) } else { response }
     }
 
-    /// Returns a body that breaks off when its receiver loses the permission.
+    /// Returns a body that is interrupted when its receiver loses the permission.
     fn until_lost(self, body: Body) -> Body {
         type Lost = Pin<Box<dyn Future<Output = ApiError> + Send>>;
         let lost: Lost = Box::pin(async move { self.permission_lost().await });

@@ -55,7 +55,7 @@ impl BodyBudget {
     const ALL: [Self; 3] = [Self::Agents, Self::Known, Self::Unauthenticated];
 
     fn shares(self) -> Shares {
-        // Every sender may have at least one body of the largest size.
+        // Every sender may have at least one body of the maximum size.
         let (total, largest) = match self {
             Self::Agents => (128 << 20, BodySize::Heartbeat),
             Self::Known => (256 << 20, BodySize::Large),
@@ -77,13 +77,13 @@ impl Admission {
         }
     }
 
-    /// Refuses a request, before its body is read, if it could not be let in.
+    /// Rejects a request, before its body is read, if it could not be admitted.
     pub(crate) fn check(&self, kind: RequestKind, requester: &Requester) -> Result<(), ApiError> {
         self.check_response_memory(requester)?;
         self.kinds[kind as usize].check(requester, 1).map_err(|why| too_many(kind, why))
     }
 
-    /// Refuses a requester whose unread answers hold more than its share of memory.
+    /// Rejects a requester whose unread responses hold more than its share of memory.
     fn check_response_memory(&self, requester: &Requester) -> Result<(), ApiError> {
         if let Err(NoShare::OwnLimit(bytes)) = self.responses.check(requester, 0) {
             let message =
@@ -111,7 +111,7 @@ impl Admission {
         let on_its_way = response.extensions_mut().remove::<Streaming>().is_some()
             || matches!(kind, RequestKind::Stream | RequestKind::Session);
         let Admitted { place, requester, .. } = admitted;
-        // Requests that were let in together get their responses later. Those that only read can be repeated.
+        // Requests that were admitted together get their responses later. Those that only read can be repeated.
         if matches!(kind, RequestKind::Read | RequestKind::Watch)
             && let Err(failure) = self.check_response_memory(&requester)
         {
@@ -129,7 +129,7 @@ impl Admission {
 }
 
 impl BodyMemory<'_> {
-    /// Reserves memory until the body holds `bytes` in total, or refuses the request at once.
+    /// Reserves memory until the body holds `bytes` in total, or rejects the request at once.
     pub(crate) fn hold(&mut self, bytes: usize) -> Result<(), ApiError> {
         let more = bytes.saturating_sub(self.held.as_ref().map_or(0, Share::amount));
         let more = self.bodies.take(&self.requester, more).map_err(|why| {

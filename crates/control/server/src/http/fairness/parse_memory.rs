@@ -38,7 +38,7 @@ impl ParseMemory {
         Self { reports: room(), others: room() }
     }
 
-    /// Reserves the memory for parsing `body` until the permit is dropped, or refuses the body.
+    /// Reserves the memory for parsing `body` until the permit is dropped, or rejects the body.
     pub(crate) async fn reserve(&self, kind: RequestKind, body: &Bytes) -> Result<ParsePermit, ApiError> {
         if body.len() <= SMALL {
             return Ok(None);

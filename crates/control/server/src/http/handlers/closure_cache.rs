@@ -23,10 +23,10 @@ use crate::http::write::JsonWrite;
 /// The number of packages that the other servers are asked for at a time.
 const CONCURRENT_CHECKS: usize = 8;
 
-/// The most closures of one tenant.
+/// The maximum number of closures of one tenant.
 const MAX_CLOSURES: usize = 500;
 
-/// Publishes a closure if a majority of the servers has all of its paths, and else lists the missing ones.
+/// Publishes a closure if a quorum of servers has all of its paths, and else lists the missing ones.
 pub(crate) async fn publish(
     State(app): State<Arc<App>>,
     sender: Sender,

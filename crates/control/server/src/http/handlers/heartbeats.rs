@@ -97,14 +97,14 @@ struct StreamedHeartbeats {
     sender: Sender,
     body: RequestLines,
     lines: HeartbeatLines,
-    /// The time before which the next heartbeat is not answered.
+    /// The time before which the next heartbeat is not responded.
     earliest: Instant,
 }
 
 impl StreamedHeartbeats {
-    /// The most bytes of a heartbeat's line.
+    /// The maximum size in bytes of a heartbeat's line.
     const MAX_LINE_BYTES: usize = 1 << 10;
-    /// The shortest time between two answers. The limits on requests count a stream only once.
+    /// The minimum time between two answers. The limits on requests count a stream only once.
     const MIN_INTERVAL: Duration = Duration::from_millis(10);
 
     /// Waits for the next heartbeat, and returns the line that answers it; `None` if the stream has to end.

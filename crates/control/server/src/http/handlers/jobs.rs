@@ -61,7 +61,7 @@ pub(crate) async fn run(
     Ok(Json(JobRunResponse { schema: SCHEMA, run }))
 }
 
-/// Stops the run of a job that is under way.
+/// Stops the run of a job in progress.
 pub(crate) async fn cancel(
     State(app): State<Arc<App>>,
     Path(job): Path<String>,

@@ -225,7 +225,7 @@ pub(crate) async fn node_replicas(
     Ok(Json(NodeReplicas { replicas }))
 }
 
-/// Returns the caller's name and rights.
+/// Returns the caller's name and permissions.
 pub(crate) async fn caller(sender: Sender) -> Result<Json<CallerStatus>, ApiError> {
     Ok(Json(match sender.caller {
         Caller::User { name, role, .. } => {

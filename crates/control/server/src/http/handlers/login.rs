@@ -40,7 +40,7 @@ impl Logins {
     const MAX_IN_TOTAL: usize = 500;
     const MAX_PER_NETWORK: usize = 10;
 
-    /// Counts a request from the IP address `from`, or refuses it.
+    /// Counts a request from the IP address `from`, or rejects it.
     fn admit(&self, from: &str) -> Result<(), ApiError> {
         let source = network(from.parse().unwrap_or(Ipv4Addr::UNSPECIFIED.into()));
         let mut recent = self.0.lock();
@@ -211,7 +211,7 @@ fn display_name(claims: &Value) -> &str {
     }
 }
 
-/// A person, or the CI jobs of some role bindings.
+/// A user, or the CI jobs of some role bindings.
 struct Identity {
     /// For display only: users may be able to choose it.
     label: String,
@@ -230,7 +230,7 @@ impl Identity {
         Self { label: format!("ci-{team}"), hash: Revision::of(bindings) }
     }
 
-    /// Returns the user name. It differs with the rights, because the git endpoint acts for a user by name.
+    /// Returns the user name. It differs with the permissions, because the git endpoint acts for a user by name.
     fn user(&self, permissions: &GrantedRole) -> Result<Name, ApiError> {
         let label = self.label.chars().take_while(|letter| *letter != '@').take(24);
         let label: String = label.map(|letter| if letter.is_ascii_alphanumeric() { letter } else { '-' }).collect();

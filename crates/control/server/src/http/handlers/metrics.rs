@@ -73,7 +73,7 @@ pub(crate) async fn of_node(State(app): State<Arc<App>>, Path(node): Path<String
     Ok(([(CONTENT_TYPE, OPENMETRICS)], text).into_response())
 }
 
-/// Returns the own metrics of a replica.
+/// Returns the application metrics of a replica.
 pub(crate) async fn of_replica(
     State(app): State<Arc<App>>,
     Path((service, index)): Path<(String, String)>,

@@ -89,7 +89,7 @@ pub(crate) async fn generation(
 ) -> Result<Json<PastGeneration>, ApiError> {
     /// The timeout for the agent's response, for which it has to ask its store.
     const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
-    /// The maximum size of that answer, in bytes.
+    /// The maximum size of that response, in bytes.
     const MAX_RESPONSE_BYTES: usize = 32 << 20;
     let node = name(&node)?;
     let number: GenerationNumber =

@@ -178,7 +178,7 @@ pub(crate) fn unsent(spec: &Spec) -> Problems {
     problems
 }
 
-/// Refuses a spec with new packages that are not on a majority of the servers.
+/// Rejects a spec with new packages that are not on a quorum of servers.
 pub(crate) async fn check_stored(app: &App, spec: &Spec) -> Result<(), ApiError> {
     let new: Vec<icefield_spec::StorePath> = {
         let state = app.group.state().await;

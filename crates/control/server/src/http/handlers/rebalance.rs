@@ -109,7 +109,7 @@ pub(crate) async fn layout(
     })
 }
 
-/// Starts to carry out a proposal.
+/// Starts to apply a proposal.
 pub(crate) async fn start(
     State(app): State<Arc<App>>,
     JsonWrite(write, body): JsonWrite<RebalanceStart>,

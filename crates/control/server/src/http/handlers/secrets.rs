@@ -45,7 +45,7 @@ fn visible_secrets(state: &Agreed, sender: &Sender) -> SecretList {
     list
 }
 
-/// Refuses a deployer's change of a secret that belongs to the servers.
+/// Rejects a deployer's change of a secret that belongs to the servers.
 fn check_reserved(id: &SecretId, sender: &Sender) -> Result<(), ApiError> {
     let is_deployer = matches!(sender.caller, Caller::User { role: Role::Deployer, .. });
     if is_deployer && id.namespace.is_none() && is_reserved_secret(&id.name) {
@@ -74,7 +74,7 @@ pub(crate) async fn set(
     let write = write.reaching(&state, id.namespace.as_ref());
     let first = app.previous_outcome(&write, &state).map(settle).transpose()?;
     if first.is_none() {
-        // The response says if the value is the present one, which only the secret's team may learn.
+        // The response says if the value is the current one, which only the secret's team may learn.
         write.author().map_or(Ok(()), |author| author.check_secret(&id)).map_err(Rejection::from)?;
         check_quota(&state, &id, write.author().is_some_and(|author| !author.namespaces.is_empty()))?;
     }
@@ -111,8 +111,8 @@ pub(crate) async fn set_own_secret(app: &App, name: Name, value: &SecretValue, b
     settle(app.group.propose(Command::Secret { at: app.clock.now(), step }).await?).map(drop)
 }
 
-/// Refuses a new secret in a namespace that has many, if `is_restricted` is true: a deployer of some namespaces must
-/// not use up the space for secrets in the cluster.
+/// Rejects a new secret in a namespace that has many, if `is_restricted` is true: a deployer of some namespaces must not use up the space
+/// for secrets in the cluster.
 fn check_quota(state: &Agreed, id: &SecretId, is_restricted: bool) -> Result<(), ApiError> {
     /// The number of secrets in a namespace from which such a deployer may not add another one.
     const MAX_SECRETS: usize = 1_000;
@@ -135,7 +135,7 @@ fn check_quota(state: &Agreed, id: &SecretId, is_restricted: bool) -> Result<(),
     Err(ApiError::new(ErrorCode::Conflict, message))
 }
 
-/// Refuses a value that clients would not accept if a gateway serves the secret as its certificate.
+/// Rejects a value that clients would not accept if a gateway serves the secret as its certificate.
 fn check_certificate(state: &Agreed, id: &SecretId, value: &SecretValue, now: Timestamp) -> Result<(), ApiError> {
     let mut services = state.spec.iter().flat_map(|spec| &spec.services);
     let user = services.find(|(_, service)| match service.gateway.as_ref().and_then(|gateway| gateway.tls.as_ref()) {
@@ -197,7 +197,7 @@ pub(crate) async fn remove(
     Ok(Json(visible_secrets(&*app.group.state().await, &sender)))
 }
 
-/// Refuses telemetry that names a secret which is not there.
+/// Rejects telemetry that names a secret which is not there.
 pub(crate) fn check_telemetry(state: &icefield_cluster::State, spec: &icefield_spec::Spec) -> Result<(), ApiError> {
     let mut names = spec.telemetry.iter().flat_map(|telemetry| telemetry.secrets());
     match names.find(|name| state.secrets.newest(&SecretId { namespace: None, name: (*name).clone() }).is_none()) {
@@ -237,7 +237,7 @@ pub(crate) async fn registry_login(
     Ok(Json(login))
 }
 
-/// Returns the decrypted secrets that a node's plan names.
+/// Returns the decrypted secrets that a node's config names.
 pub(crate) async fn of_node(
     State(app): State<Arc<App>>,
     Path(node): Path<String>,
@@ -335,15 +335,15 @@ pub(crate) async fn backup_key(
 pub(crate) async fn key_to_seal_with(app: &App) -> Result<ClusterKey, ApiError> {
     let state = app.state().await?;
     if let Some(step) = app.vault.first_key(&state, &member_names(&app.group)).map_err(failure)? {
-        // The state refuses this key if another request has created one in the meantime.
+        // The state rejects this key if another request has created one in the meantime.
         app.group.propose(Command::Secret { at: app.clock.now(), step }).await?;
     }
     let state = app.state().await?;
     app.vault.cluster_key(&state).map_err(failure)?.ok_or_else(|| failure(VaultError::Closed))
 }
 
-/// Fills in what the cluster adds to a spec, such as the versions of its secrets and the ports of the services that it
-/// uses. Refuses the spec if a secret does not exist. Its author may change `namespaces`; all if empty.
+/// Fills in what the cluster adds to a spec, such as the versions of its secrets and the ports of the services that it uses. Rejects the
+/// spec if a secret does not exist. Its author may change `namespaces`; all if empty.
 pub(crate) fn resolved(
     state: &Agreed,
     spec: Spec,

@@ -72,7 +72,7 @@ pub(crate) async fn take_sample(app: &App, node: &Name, mut sample: NodeSample) 
     gateways.retain(|name, gateway| {
         team(name).is_none() || gateway.services().into_iter().all(|backend| team(backend) == team(name))
     });
-    // A node may lie, so it counts only for what its gateways route to.
+    // A node may be compromised, so it counts only for what its gateways route to.
     let backends: BTreeSet<&ServiceName> = gateways.values().flat_map(|gateway| gateway.services()).collect();
     for (service, routed) in std::mem::take(&mut sample.routed) {
         if backends.contains(&service) {

@@ -4,9 +4,8 @@ use crate::http::error::ApiError;
 
 /// Validates a server's advertised URL, and returns it without a trailing slash.
 ///
-/// The URL is shown to people, and requests with tokens are sent there. So it must be a scheme and a host and nothing
-/// else. The scheme is `https` in a cluster with certificates (`secure`); a cluster on this machine alone may also use
-/// `http`.
+/// The URL is shown to users, and requests with tokens are sent there. So it must be a scheme and a host and nothing else. The scheme is
+/// `https` in a cluster with certificates (`secure`); a cluster on this machine alone may also use `http`.
 ///
 /// # Errors
 /// The text is not such a URL.

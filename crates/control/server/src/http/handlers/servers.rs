@@ -54,7 +54,7 @@ pub(crate) async fn join(
     Ok(Json(JoinResponse { schema: SCHEMA, number, group: app.group.group_name().to_owned() }))
 }
 
-/// Refuses a server that makes a request for another one. Each server joins and moves only itself.
+/// Rejects a server that makes a request for another one. Each server joins and moves only itself.
 fn check_own(sender: &Sender, server: &str) -> Result<(), ApiError> {
     match &sender.caller {
         Caller::Server(name) if name.as_str() != server => {
@@ -92,8 +92,7 @@ struct ServerRemoval {
 
 /// Removes a server.
 ///
-/// A leader that removes itself may be gone before it has answered. Then the request reaches the next leader, which
-/// completes it.
+/// A leader that removes itself may be gone before it has responded. Then the request reaches the next leader, which completes it.
 pub(crate) async fn remove(
     State(app): State<Arc<App>>,
     Path(server): Path<String>,
@@ -158,12 +157,12 @@ pub(crate) async fn backup(State(app): State<Arc<App>>, sender: Sender) -> Resul
 async fn servers(app: &App) -> Servers {
     let member_infos = app.group.member_infos();
     let alive = app.group.alive(&member_infos.iter().collect::<Vec<_>>()).await;
-    let entry = |server_info: MemberInfo| ServerEntry {
-        leader: server_info.member.name == app.group.name(),
-        voter: server_info.votes,
-        reachable: alive.contains(&server_info.member.name),
-        name: server_info.member.name,
-        api: server_info.member.api,
+    let entry = |info: MemberInfo| ServerEntry {
+        leader: info.member.name == app.group.name(),
+        voter: info.votes,
+        reachable: alive.contains(&info.member.name),
+        name: info.member.name,
+        api: info.member.api,
     };
     let troubles = app.server_conditions().await;
     let conditions =

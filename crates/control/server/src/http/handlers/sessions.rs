@@ -1,8 +1,8 @@
 //! Sessions with running replicas: exec, file copy and port forwarding.
 //!
-//! A session is one request whose body and whose answer go on until either side ends it. Its first line is a [`SessionRequest`].
-//! The leader checks the permission, writes the session into the audit log, and then passes all bytes between the client and the
-//! agent, which speak HTTP/2 with each other. That protocol never stops reading, so a client that is slow does not hold up a server.
+//! A session is one request whose body and whose response go on until either side ends it. Its first line is a [`SessionRequest`]. The
+//! leader checks the permission, writes the session into the audit log, and then passes all bytes between the client and the agent, which
+//! speak HTTP/2 with each other. That protocol never stops reading, so a client that is slow does not block a server.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -32,7 +32,7 @@ pub(crate) async fn spec(State(app): State<Arc<App>>, sender: Sender, uri: Uri) 
     Ok(may_block(async { read.respond(sender.scope(&read.state).spec(spec)).encode() }).await)
 }
 
-/// Returns the history of the specs that were put in force, newest first.
+/// Returns the history of the specs that were applied, newest first.
 pub(crate) async fn history(
     State(app): State<Arc<App>>,
     sender: Sender,
@@ -203,12 +203,12 @@ fn check_author(
     Ok(())
 }
 
-/// Refuses priorities above the maximum of their namespaces, unless they are in force already.
+/// Rejects priorities above the maximum of their namespaces, unless they are applied already.
 fn check_priorities(state: &icefield_cluster::State, spec: &Spec) -> Result<(), ApiError> {
     invalid(&spec.excessive_priorities(state.spec.as_deref()))
 }
 
-/// Refuses a spec under which a replica would start without its data.
+/// Rejects a spec under which a replica would start without its data.
 fn check_data(state: &icefield_cluster::State, spec: &Spec, request: &ApplyRequest) -> Result<(), ApiError> {
     let is_rollback = request.stack.as_ref().is_some_and(|stack| stack.withdraws);
     state.check_volumes(spec, is_rollback).map_err(|error| ApiError::new(ErrorCode::Conflict, error.to_string()))
@@ -226,7 +226,7 @@ fn expected_state(
     depends.then_some(ExpectedState { spec: applied_spec, basis: None })
 }
 
-/// Refuses a plan that would be different now, and says what has happened since it was made.
+/// Rejects a plan that would be different now, and says what has happened since it was made.
 fn check_plan(
     state: &icefield_cluster::State,
     scope: Scope<'_>,
@@ -236,7 +236,7 @@ fn check_plan(
 ) -> Result<(), ApiError> {
     /// The maximum number of events in the response.
     const MAX_EVENTS: usize = 10;
-    // If another spec is in force, the state itself refuses the command.
+    // If another spec is applied, the state itself rejects the command.
     let is_applied = |expect: &&PlanBasis| state.history.back().map(|entry| entry.revision) == expect.spec;
     let Some(expect) = expect.filter(is_applied) else { return Ok(()) };
     let differs = |hash: &Revision| *hash != plan.hash();
@@ -259,7 +259,7 @@ pub(crate) fn checked(spec: Spec, part: Option<&StackName>) -> Result<Spec, ApiE
     Ok(spec)
 }
 
-/// Refuses a spec that has problems.
+/// Rejects a spec that has problems.
 pub(crate) fn invalid(problems: &Problems) -> Result<(), ApiError> {
     if problems.is_empty() {
         return Ok(());
@@ -291,14 +291,14 @@ fn report(
     Ok((spec, report))
 }
 
-/// Returns the error that lists the replicas that would fit nowhere, with the reasons.
+/// Returns the error that lists the replicas that would fit on no node, with the reasons.
 pub(crate) fn unplaced(report: &PlanReport) -> ErrorBody {
     const MAX_SHOWN: usize = 20;
     let message = match report.unplaced.len() {
         1 => "1 replica cannot be placed".to_owned(),
         count => format!("{count} replicas cannot be placed"),
     };
-    // Successive replicas that fit nowhere for the same reasons share a line.
+    // Successive replicas that fit on no node for the same reasons share a line.
     let alike = |a: &UnplacedReplica, b: &UnplacedReplica| {
         a.service == b.service && a.index.is_followed_by(b.index) && a.reasons == b.reasons
     };

@@ -16,7 +16,7 @@ use crate::http::auth::sender::Sender;
 use crate::http::error::ApiError;
 use crate::http::reading::{Read, ReadResponse};
 
-/// The most names that a refusal lists.
+/// The maximum number of names that a rejection lists.
 const MAX_LISTED: usize = 20;
 
 /// Returns the releases of a stack.
@@ -56,7 +56,7 @@ pub(crate) fn prepare(app: &App, request: &mut ApplyRequest) -> Result<(), ApiEr
     Ok(())
 }
 
-/// Refuses a team's spec that has anything but services, jobs and log sinks of its own namespace.
+/// Rejects a team's spec that has anything but services, jobs and log sinks of its own namespace.
 fn check_team_part(stack: &Stack, spec: &Spec) -> Result<(), ApiError> {
     let name = &stack.name;
     check_variables(&stack.variables)?;
@@ -74,7 +74,7 @@ fn check_team_part(stack: &Stack, spec: &Spec) -> Result<(), ApiError> {
     Err(ErrorBody { code: ErrorCode::Forbidden, message, details }.into())
 }
 
-/// Refuses values for `var()` that are too large to be kept.
+/// Rejects values for `var()` that are too large to be kept.
 pub(crate) fn check_variables<'a>(
     variables: impl IntoIterator<Item = (&'a String, &'a String)>,
 ) -> Result<(), ApiError> {

@@ -227,7 +227,7 @@ pub(crate) async fn audit(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<
     Ok(Json(AuditLog { schema: SCHEMA, entries }))
 }
 
-/// Refuses a team that would take over an environment of another one.
+/// Rejects a team that would take over an environment of another one.
 pub(crate) fn check_new_team(state: &Agreed, team: &Name) -> Result<(), ApiError> {
     let Some((used, owner)) = state.taken_by_team(team) else { return Ok(()) };
     let message = format!(

@@ -56,7 +56,7 @@ pub(crate) async fn cancel(
 
 /// Checks that the volumes of `owner` can move to `node`: by the rules of placement, and by the space on its disk.
 async fn check(app: &Arc<App>, owner: &VolumeOwner, node: &Name) -> Result<VolumeMovePreview, ApiError> {
-    /// The timeout for the agents' answers. They look at every file.
+    /// The timeout for the agents' responses. They look at every file.
     const RESPONSE_TIMEOUT: Duration = Duration::from_secs(25);
     /// The maximum size of a response, in bytes.
     const MAX_RESPONSE_BYTES: usize = 1 << 10;

@@ -49,7 +49,7 @@ pub(crate) async fn dispatch(app: &Arc<App>, route: &Route, request: Request) ->
         Ok(()) if is_stale(operation, &parts) => Ok(Box::pin(local_response(app, route, parts, body)).await),
         Ok(()) if operation.is_relayed => {
             match handle(app, route, Request::from_parts(parts.clone(), Body::from(body.clone()))).await {
-                // Only the leader can refuse a sender, because this server's state may be out of date.
+                // Only the leader can reject a sender, because this server's state may be out of date.
                 response if is_retryable(response.headers()) => {
                     Box::pin(leader_response(app, route, &parts, body)).await
                 }
@@ -114,8 +114,8 @@ fn with_key(operation: &Operation, parts: &mut Parts) -> Result<(), ApiError> {
 
 /// Checks a request's permission and runs its handler on this server.
 ///
-/// Everything in a handler of the kind [`RequestKind::Compute`] takes time in proportion to the number of replicas, also
-/// copying a spec and writing the response. So all of it runs where it cannot hold up Raft.
+/// Everything in a handler of the kind [`RequestKind::Compute`] takes time in proportion to the number of replicas, also copying a spec and
+/// writing the response. So all of it runs where it cannot block Raft.
 async fn handle(app: &Arc<App>, route: &Route, request: Request) -> Response {
     match route.operation.kind {
         RequestKind::Compute => Box::pin(may_block(guard(app, route, request))).await,
@@ -134,13 +134,13 @@ async fn local_response(app: &Arc<App>, route: &Route, parts: Parts, body: Bytes
 }
 
 async fn leader_response(app: &Arc<App>, route: &Route, parts: &Parts, body: Bytes) -> Result<Response, ApiError> {
-    /// The pause before a leader that cannot be reached is tried again.
+    /// The delay before a leader that cannot be reached is tried again.
     const RETRY_DELAY: Duration = Duration::from_millis(20);
     let operation = route.operation;
     let forwarded = parts.headers.contains_key(FORWARDED);
     let until = Instant::now() + app.timings.leader_timeout;
     let mut leader = app.group.leader();
-    // The response to give if some leader may have carried out the request.
+    // The response to give if some leader may have executed the request.
     let mut lost = None;
     loop {
         let now = leader.borrow_and_update().clone();
@@ -167,7 +167,7 @@ async fn leader_response(app: &Arc<App>, route: &Route, parts: &Parts, body: Byt
             }
             Leader::Unknown => {}
         }
-        // A new leader is tried at once. If the leader stays the same, it is tried again after a pause.
+        // A new leader is tried at once. If the leader stays the same, it is tried again after a delay.
         let delay = if leader.borrow().clone() == Leader::Unknown { until } else { Instant::now() + RETRY_DELAY };
         tokio::select! {
             _ = leader.changed() => {}

@@ -55,7 +55,7 @@ async fn admit_and_respond(app: &Arc<App>, route: &Route, request: Request, requ
     app.admission.charge_until_sent(admitted, operation.kind, response.unwrap_or_else(IntoResponse::into_response))
 }
 
-/// Returns this server's response, unless that would need the leader's. Only the leader can refuse a sender, for example.
+/// Returns this server's response, unless that would need the leader's. Only the leader can reject a sender, for example.
 async fn local_response(app: &Arc<App>, route: &Route, request: Request) -> Result<Response, ApiError> {
     let response = guard(app, route, request).await;
     if !is_retryable(response.headers()) {

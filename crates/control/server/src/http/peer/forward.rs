@@ -25,11 +25,11 @@ const LEADER_HEADER: HeaderName = HeaderName::from_static(ServerStatus::LEADER_H
 pub(crate) enum ForwardError {
     /// The other server could not be reached, and has not seen the request.
     NotSent,
-    /// The other server may have seen the request and carried it out.
+    /// The other server may have seen the request and executed it.
     Lost,
 }
 
-/// Forwards a request to another server. The body of the response is passed on while it arrives.
+/// Forwards a request to another server. The body of the response is forwarded while it arrives.
 pub(crate) async fn forward(
     app: &App,
     to: &Member,
@@ -60,7 +60,7 @@ pub(crate) async fn forward(
     Ok(response)
 }
 
-/// Reads a short answer to its end, so that a slow client does not occupy a connection to the other server.
+/// Reads a short response to its end, so that a slow client does not occupy a connection to the other server.
 async fn buffer_if_short(response: Response) -> Result<Response, ForwardError> {
     /// The timeout for the rest of such a response.
     const BODY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -85,7 +85,7 @@ fn relay(answer: reqwest::Response) -> Response {
     let others = [RETRY_AFTER, X_CONTENT_TYPE_OPTIONS, CACHE_CONTROL, TRACES_OF_REPLICAS]
         .map(|name| (header(name.clone()), name));
     let marked = answer.headers().clone();
-    // The body keeps its exact length, which decides how it is passed on and what its requester is charged.
+    // The body keeps its exact length, which decides how it is forwarded and what its requester is charged.
     let mut response = Response::new(Body::new(reqwest::Body::from(answer)));
     response.extensions_mut().insert(Streaming);
     *response.status_mut() = status;

@@ -23,7 +23,7 @@ impl ReachabilityLog {
         unreachable.remove(server).is_some_and(|unreachable| unreachable.is_logged)
     }
 
-    /// Records at `now` that `server` has not answered. Returns true if that must be logged.
+    /// Records at `now` that `server` has not responded. Returns true if that must be logged.
     pub(crate) fn missed(&self, server: &str, now: Instant) -> bool {
         let mut all = self.0.lock();
         let unreachable = all.entry(server.to_owned()).or_insert(UnreachablePeer { since: now, is_logged: false });

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 /// The time that a condition must last before it fires, and be absent before it is resolved. It hides restarts and failovers.
 const HOLD: Duration = Duration::from_secs(10);
-/// The most conditions that a receiver knows as firing. Further ones wait until others are resolved.
+/// The maximum number of conditions that a receiver knows as firing. Further ones wait until others are resolved.
 const MAX_FIRING: usize = 200;
 
 /// The conditions that are pending or firing.
@@ -36,7 +36,7 @@ impl Debounce {
         Self(firing.map(track).collect())
     }
 
-    /// Takes the present conditions. Until this leader `has_measurements`, the absence of measured ones means nothing.
+    /// Takes the current conditions. Until this leader `has_measurements`, the absence of measured ones means nothing.
     pub(super) fn update(&mut self, present: Vec<Condition>, has_measurements: bool, now: Instant) {
         for condition in present {
             let key = condition.key();

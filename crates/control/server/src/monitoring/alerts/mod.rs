@@ -28,7 +28,7 @@ use self::ledger::AlertLedger;
 use super::add_event;
 use crate::http::App;
 
-/// The shortest time between two evaluations of the conditions.
+/// The minimum time between two evaluations of the conditions.
 const INTERVAL: Duration = Duration::from_secs(2);
 /// The time without a leader after which a server reports a lost quorum. An election takes far less.
 const NO_LEADER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -70,7 +70,7 @@ pub(super) async fn notify(app: &Arc<App>) {
     }
 }
 
-/// Reports a lost quorum and its return, for as long as the future is awaited. Every server does this.
+/// Reports a lost quorum and its return until cancelled. Every server does this.
 #[tracing::instrument(name = "quorum_watch", skip_all)]
 pub(super) async fn watch_quorum(app: &Arc<App>) {
     let firing = watch::Sender::new(Vec::new());

@@ -26,7 +26,7 @@ pub(crate) use self::view::{forecast, replay};
 use super::{Monitoring, now};
 use crate::http::App;
 
-/// The most events of one step that change nothing.
+/// The maximum number of events of one step that change nothing.
 const NOTES: usize = 20;
 
 /// The results of one step.

@@ -13,9 +13,9 @@ use crate::monitoring::now;
 
 /// The parts of a day in a forecast.
 const PARTS: u32 = 36;
-/// The most changes in a forecast.
+/// The maximum number of changes in a forecast.
 const CHANGES: usize = 12;
-/// The share of the demand that a service without an objective may lose.
+/// The fraction of the demand that a service without an SLO may lose.
 const BUDGET: f64 = 0.001;
 
 fn timestamp(time: u32) -> Timestamp {
@@ -101,7 +101,7 @@ fn expected_trace(profile: &Profile, need: Option<f32>, (now, step): (u32, u32),
     }
 }
 
-/// Returns the most replicas that a service with `replicas` is expected to have within `ahead` seconds.
+/// Returns the maximum number of replicas that a service with `replicas` is expected to have within `ahead` seconds.
 pub(in crate::monitoring) fn max_replicas(
     autoscaler: &Autoscaler,
     replicas: u32,

@@ -76,7 +76,7 @@ fn a_leader_whose_disk_is_full_lets_another_one_lead() {
         }
     });
     disk.empty();
-    // Then the server takes part again: with it and one other there is a majority.
+    // Then the server takes part again: with it and one other there is a quorum.
     let own = group.client_of(0).stale(true);
     wait_until("it has caught up", || {
         group.block_on(own.status(None, Duration::ZERO)).is_ok_and(|status| status.revision == Some(last.revision))
