@@ -141,8 +141,8 @@ impl Rollout {
         });
         if record.reason != self.record.reason && !record.reason.is_empty() {
             // Diagnose now, because the failing pods are about to be deleted.
-            let diagnose = self.diagnose(api).await.unwrap_or_default();
-            record.reason += &diagnose.map(|diagnose| format!(": {diagnose}")).unwrap_or_default();
+            let diagnosis = self.diagnose(api).await.unwrap_or_default();
+            record.reason += &diagnosis.map(|diagnosis| format!(": {diagnosis}")).unwrap_or_default();
         }
         if record != self.record {
             api.apply(&record.main(Some(&self.live))).await?;
@@ -180,8 +180,8 @@ impl Rollout {
         // A quota or an admission rule keeps pods from existing at all.
         let conditions = self.next.iter().chain([&self.live]).flat_map(|workload| workload.items("/status/conditions"));
         let refusal = conditions.filter(|own| own["type"] == "ReplicaFailure").find_map(|own| own["message"].as_str());
-        let diagnose = pods.iter().find_map(diagnose_pod).or(refusal.map(str::to_owned));
-        Ok(diagnose.map(|text| text.split_whitespace().collect::<Vec<_>>().join(" ").chars().take(300).collect()))
+        let diagnosis = pods.iter().find_map(diagnose_pod).or(refusal.map(str::to_owned));
+        Ok(diagnosis.map(|text| text.split_whitespace().collect::<Vec<_>>().join(" ").chars().take(300).collect()))
     }
 
     /// Applies an operator's action to the record. If `change` returns false, writes nothing and returns false.

@@ -41,7 +41,7 @@ pub(super) async fn rows(api: &Kubernetes, shown: &[Rollout], all: &[Rollout]) -
         let (mut note, has_slow_pods) = note(rollout, &counts, all);
         if has_slow_pods && examined < MAX_DIAGNOSED {
             examined += 1;
-            note.extend(rollout.diagnose(api).await.ok().flatten().map(|diagnose| format!(", {diagnose}")));
+            note.extend(rollout.diagnose(api).await.ok().flatten().map(|diagnosis| format!(", {diagnosis}")));
         }
         rows.push(WorkloadRow {
             name: record.policy.service.clone(),

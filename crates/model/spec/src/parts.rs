@@ -62,8 +62,8 @@ impl Spec {
         part: Option<&StackName>,
         new: &Self,
     ) -> Vec<(&'a ServiceName, Option<&'a StackName>)> {
-        let expected = new.workloads();
-        let taken = self.workloads().into_iter().filter(|name| expected.contains(name));
+        let declared = new.workloads();
+        let taken = self.workloads().into_iter().filter(|name| declared.contains(name));
         taken.map(|name| (name, self.declared_by.get(name))).filter(|(_, owner)| *owner != part).collect()
     }
 

@@ -40,8 +40,8 @@ pub(crate) static FILE: Function = Function {
             parsed.map_err(|error| arg.reject::<()>(error.to_string(), None)).ok()
         });
         let reload = call.field("reload", reload);
-        let integer = call.broken.is_empty();
-        let file = if integer {
+        let is_valid = call.broken.is_empty();
+        let file = if is_valid {
             path.zip(content).map(|(path, content)| {
                 let mut file = ConfigFile { content, mode: FileMode::DEFAULT, reload };
                 let usual = if file.secrets().is_empty() { FileMode::DEFAULT } else { FileMode::SECRET };

@@ -18,13 +18,13 @@ pub(super) fn reserve(arg: &Arg<'_, '_>) -> Option<Reserve> {
             .amount()
             .map(|amount| Reserve { resources: BTreeMap::from([(resource.to_owned(), amount)]), ..Reserve::default() }),
     })?;
-    let mut integer = Reserve::default();
+    let mut total = Reserve::default();
     for (resource, part) in parts {
         match resource.as_str() {
-            "cpu" => integer.cpu = part.cpu,
-            "memory" => integer.memory = part.memory,
-            _ => integer.resources.extend(part.resources),
+            "cpu" => total.cpu = part.cpu,
+            "memory" => total.memory = part.memory,
+            _ => total.resources.extend(part.resources),
         }
     }
-    Some(integer)
+    Some(total)
 }

@@ -54,11 +54,11 @@ pub(crate) static SPREAD: Function = Function {
         example: "spread = [spread(\"zone\", max_skew = 1), spread(\"node\", max = 1)]",
     },
     call: |call| {
-        let max = i64::from(u32::MAX);
+        let limit = i64::from(u32::MAX);
         let label = call.field("label", |arg| arg.text());
-        let max = call.field("max", |arg| arg.integer(1, max));
-        let max_skew = call.field("max_skew", |arg| arg.integer(1, max));
-        let min_domains = call.field("min_domains", |arg| arg.integer(1, max));
+        let max = call.field("max", |arg| arg.integer(1, limit));
+        let max_skew = call.field("max_skew", |arg| arg.integer(1, limit));
+        let min_domains = call.field("min_domains", |arg| arg.integer(1, limit));
         let weight = call.field("weight", |arg| arg.integer(0, i64::from(Spread::MAX_WEIGHT)));
         let label = call.if_valid(label);
         Outcome::component(label.map(|label| Component::Spread(Spread { label, max, max_skew, min_domains, weight })))

@@ -31,8 +31,8 @@ impl Condition {
     /// True if a node satisfies the condition. `value` is the value of the node's label, or `None` if the node lacks the label.
     pub fn admits(&self, value: Option<&str>) -> bool {
         let Some(value) = value else {
-            let expected = self.any_of.is_some() || self.exists == Some(true);
-            return !expected && self.at_least.is_none() && self.at_most.is_none();
+            let is_required = self.any_of.is_some() || self.exists == Some(true);
+            return !is_required && self.at_least.is_none() && self.at_most.is_none();
         };
         let is = |listed: &String| listed == value;
         self.exists != Some(false)
