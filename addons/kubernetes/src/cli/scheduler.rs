@@ -12,8 +12,8 @@ use crate::{Kubernetes, controller};
 
 /// Schedules the pods of a Kubernetes cluster with Icefield
 ///
-/// The Icefield scheduler is a controller that picks nodes for new pods; kube-scheduler still validates and binds them. It also drives
-/// canary and blue/green rollouts. While it is down, pods are scheduled as usual.
+/// A controller chooses the nodes of new pods, and kube-scheduler checks and binds them. The controller also drives canary and
+/// blue/green rollouts. While it is down, pods are scheduled as usual.
 #[derive(Debug, Args)]
 pub(crate) struct SchedulerArgs {
     /// The kubeconfig context [default: the current one]

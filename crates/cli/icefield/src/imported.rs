@@ -165,7 +165,7 @@ node("web-1-example", base = "web-1-example", address = "10.0.0.1", cpu = "1500m
 
 base("db", flake = ".#db")
 node("db", base = "db", cpu = "1500m", memory = "1GiB")
-# It has several addresses, so name the one that others reach it by: 10.0.0.2, 10.1.0.2
+# It has several addresses; set the one that other nodes reach it at: 10.0.0.2, 10.1.0.2
 "##;
         let text = text.text().unwrap();
         assert!(text.ends_with(expected), "{text}");

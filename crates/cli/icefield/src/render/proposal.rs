@@ -151,11 +151,11 @@ mod tests {
         ];
         assert!(shown(-20.0, changes.clone()).ends_with("-20.00: 140.50 less.\n"));
         assert_snapshot!(shown(90.0, changes), @r"
-           REPLICA  FROM     TO   BECAUSE
+           REPLICA  FROM     TO   REASON
         ~  web/0    n1       n12  less crowded
         +  web/11   nowhere  n1   less crowded
 
-        The layout costs 120.50 points; 2 moves would make that 90.00: 30.50 less (25.3 %).
+        The placement costs 120.50 points; 2 moves would make that 90.00: 30.50 less (25.3 %).
         ");
         assert_snapshot!(shown(90.0, Vec::new()), @"No better placement was found. The current one costs 120.50 points.");
     }

@@ -169,7 +169,7 @@ mod tests {
         web/1    n1    0     10MiB of 64MiB  0
         web/2    n1    0     10MiB of 64MiB  0
 
-        1 node did not tell what they use
+        1 node did not report usage
         ");
     }
 }
