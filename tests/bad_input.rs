@@ -50,7 +50,7 @@ fn files_that_cannot_be_read() {
 }
 
 #[test]
-fn files_that_do_not_end() {
+fn files_that_do_not_terminate() {
     let environment = TestEnvironment::new();
     environment.write("recursion.star", "def f(n):\n    return f(n + 1)\nf(0)\n");
     refused(&environment, "recursion.star");
@@ -69,7 +69,7 @@ fn files_that_do_not_end() {
 }
 
 #[test]
-fn declarations_that_contradict() {
+fn conflicting_definitions() {
     let environment = TestEnvironment::new();
     let run = "run = exec([\"true\"])";
     let cases = [
@@ -97,7 +97,7 @@ fn declarations_that_contradict() {
 }
 
 #[test]
-fn services_that_no_node_can_hold() {
+fn unschedulable_services() {
     let environment = TestEnvironment::new();
     let cases = [
         ("service(\"big\", run = exec([\"true\"]), memory = \"64GiB\")", "memory"),
@@ -131,7 +131,7 @@ fn a_file_with_more_nodes_than_a_laptop_holds() {
 }
 
 #[test]
-fn options_that_make_no_sense() {
+fn invalid_options() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", "cluster(\"c\")\n");
     let run = |arguments: &[&str]| {

@@ -35,7 +35,7 @@ fn read(directory: &Path) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn check_prints_a_spec_that_stands_for_the_file() {
+fn check_prints_a_spec_equivalent_to_the_file() {
     let environment = TestEnvironment::new();
     environment.write("icefield.star", FILE);
     let spec = environment.ok(["check", "--json"]);
@@ -70,7 +70,7 @@ fn plan_without_a_cluster_places_on_the_declared_machines() {
 }
 
 #[test]
-fn compile_is_stable_and_a_change_changes_what_it_must() {
+fn compile_is_deterministic_and_changes_only_affected_files() {
     let environment = TestEnvironment::new();
     for target in ["nix", "systemd"] {
         environment.write("icefield.star", FILE);
@@ -107,7 +107,7 @@ fn compile_is_stable_and_a_change_changes_what_it_must() {
 }
 
 #[test]
-fn compile_leaves_other_peoples_files_alone() {
+fn compile_preserves_files_it_did_not_generate() {
     let environment = TestEnvironment::new();
     environment.write("icefield.star", FILE);
     environment.write("mine/precious.txt", "do not touch");

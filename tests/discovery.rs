@@ -73,7 +73,7 @@ fn signal(pid: &Value, signal: &str) {
 }
 
 #[test]
-fn the_names_of_services_follow_their_replicas() {
+fn dns_records_track_replicas() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", SERVICES);
     let cluster = DevCluster::start(&environment, &file, None);
@@ -126,7 +126,7 @@ fn the_names_of_services_follow_their_replicas() {
 }
 
 #[test]
-fn a_node_answers_without_servers_and_so_does_its_next_agent() {
+fn dns_works_without_servers_and_across_an_agent_restart() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", SERVICES);
     let cluster = DevCluster::start(&environment, &file, None);
@@ -155,7 +155,7 @@ fn a_node_answers_without_servers_and_so_does_its_next_agent() {
 }
 
 #[test]
-fn a_node_with_a_certificate_follows_the_services_too() {
+fn endpoint_updates_reach_a_node_over_mtls() {
     let mut cluster = SecureCluster::start();
     let file = cluster.environment.write(
         "icefield.star",
@@ -183,7 +183,7 @@ service("web", replicas = 1, cpu = "10m", memory = "16MiB", uses = ["db"],
 }
 
 #[test]
-fn another_leader_goes_on_to_tell_of_changes() {
+fn endpoint_updates_continue_after_a_leader_change() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", SERVICES);
     let cluster = DevCluster::start(&environment, &file, None);

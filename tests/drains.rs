@@ -29,7 +29,7 @@ fn state(status: &Value, node: &str) -> Value {
 }
 
 #[test]
-fn a_database_is_taken_down_only_if_somebody_agrees() {
+fn draining_a_database_requires_confirmation() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", STORE);
     let cluster = DevCluster::start(&environment, &file, None);
@@ -70,7 +70,7 @@ fn a_database_is_taken_down_only_if_somebody_agrees() {
 }
 
 #[test]
-fn a_drain_names_what_blocks_it_and_is_followed_for_a_while() {
+fn a_blocked_drain_reports_the_cause_and_times_out() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", SPREAD);
     let cluster = DevCluster::start(&environment, &file, None);

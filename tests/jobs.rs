@@ -88,7 +88,7 @@ fn a_job_runs_once_and_a_service_waits_for_it() {
 }
 
 #[test]
-fn a_job_that_fits_nowhere_is_pending_blocks_nothing_and_can_be_cancelled() {
+fn an_unschedulable_job_is_pending_blocks_nothing_and_can_be_cancelled() {
     let environment = TestEnvironment::new();
     let declare = |release: u32| {
         let text = format!(
@@ -112,7 +112,7 @@ service("web", run = exec(["sleep", "100{release}"]), memory = "100MiB", update 
 }
 
 #[test]
-fn a_job_that_fails_is_tried_again_and_then_fails_what_waits_for_it() {
+fn a_failing_job_is_retried_and_then_fails_its_dependents() {
     let environment = TestEnvironment::new();
     let starts_file = environment.path("starts");
     let file = environment.write("icefield.star", &declared(&noting(&starts_file, "exit 3"), ", retries = 2"));
@@ -131,7 +131,7 @@ fn a_job_that_fails_is_tried_again_and_then_fails_what_waits_for_it() {
 }
 
 #[test]
-fn a_killed_agent_does_not_run_it_again() {
+fn an_agent_crash_does_not_rerun_a_job() {
     let environment = TestEnvironment::new();
     let starts_file = environment.path("starts");
     let go = environment.path("go");
@@ -153,7 +153,7 @@ fn a_killed_agent_does_not_run_it_again() {
 }
 
 #[test]
-fn a_node_that_is_cut_off_never_runs_it_beside_another() {
+fn a_partition_never_causes_concurrent_runs_of_a_job() {
     let environment = TestEnvironment::new();
     let beats = environment.path("beats");
     let go = environment.path("go");

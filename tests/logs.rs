@@ -34,7 +34,7 @@ service("web", run = exec(["sh", {script:?}]), cpu = "10m", memory = "16MiB", re
 }
 
 #[test]
-fn logs_of_all_replicas_are_one() {
+fn logs_of_all_replicas_are_merged() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", &declared(&environment, 3));
     let cluster = DevCluster::start(&environment, &file, None);
@@ -93,7 +93,7 @@ fn logs_of_all_replicas_are_one() {
 
 /// All requests of a client could share a connection. There, a log whose lines come later would leave no room for the others.
 #[test]
-fn logs_that_wait_for_their_turn_hold_up_no_others() {
+fn queued_log_streams_do_not_block_others() {
     let mut cluster = SecureCluster::start();
     cluster.join(&["n1"]);
     let script = "sleep $$((2 * ICEFIELD_INDEX)); seq -f %0999.0f 1 3000; echo done; exec sleep 1000";

@@ -57,7 +57,7 @@ fn services_of_two_namespaces_share_their_names() {
 }
 
 #[test]
-fn a_deployer_changes_the_services_of_the_own_namespace_alone() {
+fn a_deployer_can_only_change_its_own_namespace() {
     let mut cluster = SecureCluster::start();
     cluster.join(&["n1"]);
     let file = cluster.environment.write("icefield.star", SERVICES);

@@ -139,7 +139,7 @@ socketserver.TCPServer(address, Notes).serve_forever()
 ";
 
 #[test]
-fn a_dev_cluster_follows_the_files_of_a_program() {
+fn a_dev_cluster_watches_package_files() {
     require::program("python3");
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", NOTES);

@@ -318,7 +318,7 @@ service("restarted", replicas = 2, cpu = "10m", memory = "16MiB",
 "#;
 
 #[test]
-fn files_follow_endpoints_as_they_are_declared_to() {
+fn templates_are_rerendered_when_endpoints_change() {
     let cluster = cluster();
     let file = cluster.environment.write("icefield.star", PEERS);
     let file = file.to_str().unwrap().to_owned();
@@ -344,7 +344,7 @@ fn files_follow_endpoints_as_they_are_declared_to() {
 }
 
 #[test]
-fn who_joins_can_open_secrets_and_who_leaves_changes_their_key() {
+fn new_servers_can_decrypt_secrets_and_removal_rotates_the_key() {
     let mut cluster = cluster();
     let url = cluster.url("s1");
     assert_eq!(set(&cluster, &["db-password"], FIRST).code, Some(0));

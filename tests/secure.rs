@@ -40,7 +40,7 @@ fn mode(path: &Path) -> u32 {
 
 #[test]
 #[expect(clippy::too_many_lines, reason = "each step needs those before it")]
-fn machines_join_and_people_may_do_what_their_role_says() {
+fn machines_join_and_user_roles_are_enforced() {
     let mut cluster = SecureCluster::start();
     let file = cluster.environment.write("icefield.star", FILE);
     let file = file.to_str().unwrap().to_owned();
@@ -221,7 +221,7 @@ fn tokens_are_rotated_and_revoked() {
 }
 
 #[test]
-fn servers_join_and_are_shut_out_when_they_are_removed() {
+fn servers_join_and_lose_access_when_removed() {
     let mut cluster = SecureCluster::start();
     let url = cluster.url("s1");
     cluster.server("s2", &["--join", &url]);
@@ -292,7 +292,7 @@ fn servers_join_and_are_shut_out_when_they_are_removed() {
 }
 
 #[test]
-fn the_authority_is_rotated_while_all_goes_on() {
+fn the_ca_is_rotated_without_downtime() {
     let mut cluster = SecureCluster::start();
     let file = cluster.environment.write("icefield.star", FILE);
     let url = cluster.url("s1");
@@ -370,7 +370,7 @@ fn the_authority_is_rotated_while_all_goes_on() {
 }
 
 #[test]
-fn a_restored_cluster_knows_its_machines_and_its_people() {
+fn a_restored_cluster_keeps_its_machines_and_users() {
     let mut cluster = SecureCluster::start();
     let viewer = cluster.token(&["auth", "token", "create", "vera", "--role", "viewer"]);
     cluster.join(&["n1"]);

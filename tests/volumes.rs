@@ -65,7 +65,7 @@ impl Shop {
 }
 
 #[test]
-fn a_service_that_was_away_finds_its_data() {
+fn a_recreated_service_reattaches_its_volume() {
     let shop = Shop::start();
     let home = shop.home();
     assert_eq!(shop.starts(&home), 1);
@@ -96,7 +96,7 @@ fn a_service_that_was_away_finds_its_data() {
 }
 
 #[test]
-fn data_is_given_up_and_removed_only_by_a_person() {
+fn volumes_are_only_released_and_deleted_manually() {
     let shop = Shop::start();
     let home = shop.home();
     let used = shop.cluster.environment.run(["volume", "remove", "db/0", &home, "--yes"]);

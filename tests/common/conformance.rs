@@ -257,8 +257,8 @@ pub(crate) fn conform(node: &mut Node, subject: &Subject<'_>) {
     let usage = node.cluster.environment.json(["top", "--json"]);
     let used = usage.to_string();
     assert!(used.contains("web/0") && !used.contains("\"memory\":\"0"), "{usage:#}");
-    commands_run_beside_it(node);
-    it_outlives_its_agent_and_is_healed(node, &web);
+    exec_runs_in_the_replica(node);
+    replica_survives_its_agent_and_is_restarted(node, &web);
 
     node.apply(&["-D", "run=idle"]);
     let log = || node.cluster.environment.run(["logs", "web/0"]).stdout;
@@ -277,7 +277,7 @@ pub(crate) fn conform(node: &mut Node, subject: &Subject<'_>) {
     node.await_nothing_left();
 }
 
-fn commands_run_beside_it(node: &Node) {
+fn exec_runs_in_the_replica(node: &Node) {
     assert_eq!(node.shell("web", "printf %s \"$KEY\""), SECRET);
     let piped = node.run_with(&["exec", "-i", "web/0", "--", "sh", "-c", "cat; echo oh >&2; exit 7"], "input");
     assert_eq!((piped.code, piped.stdout.as_str(), piped.stderr.as_str()), (Some(7), "input", "oh\n"));
@@ -302,7 +302,7 @@ fn commands_run_beside_it(node: &Node) {
     assert_eq!(fs::read_to_string(environment.path("received/text")).unwrap(), "there and back");
 }
 
-fn it_outlives_its_agent_and_is_healed(node: &mut Node, web: &Value) {
+fn replica_survives_its_agent_and_is_restarted(node: &mut Node, web: &Value) {
     node.kill_agent();
     assert!(node.page(web, "").is_some(), "it needs no agent");
     node.start_agent();

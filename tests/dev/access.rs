@@ -8,7 +8,7 @@ use super::{SLEEPERS, pids};
 use crate::common::{DevCluster, TestEnvironment, all_healthy, replicas, request_with};
 
 #[test]
-fn other_commands_find_the_cluster_by_themselves() {
+fn other_commands_discover_the_dev_cluster() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", SLEEPERS);
     let cluster = DevCluster::start(&environment, &file, None);
@@ -128,7 +128,7 @@ fn bad_requests_change_nothing() {
 
 /// Another user of the machine can reach the ports, but has another home directory.
 #[test]
-fn a_cluster_obeys_only_who_has_its_token() {
+fn a_dev_cluster_requires_its_token() {
     use std::os::unix::fs::PermissionsExt as _;
     let environment = TestEnvironment::new();
     let mut other = TestEnvironment::new();

@@ -61,7 +61,7 @@ fn the_state_outlives_the_cluster() {
 }
 
 #[test]
-fn a_saved_plan_is_applied_only_while_it_is_what_would_happen() {
+fn a_saved_plan_is_applied_unless_it_is_stale() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", SLEEPERS);
     let cluster = DevCluster::start(&environment, &file, None);

@@ -74,7 +74,7 @@ fn a_dead_nodes_replicas_start_elsewhere_and_it_comes_back() {
 }
 
 #[test]
-fn a_bad_revision_rolls_back_by_itself() {
+fn a_bad_revision_rolls_back_automatically() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", SLEEPERS);
     let cluster = DevCluster::start(&environment, &file, None);
@@ -89,7 +89,7 @@ fn a_bad_revision_rolls_back_by_itself() {
 }
 
 #[test]
-fn what_cannot_become_healthy_is_named() {
+fn a_service_that_never_becomes_healthy_is_reported() {
     let environment = TestEnvironment::new();
     // Control characters from a declaration must not reach the terminal.
     let command = "\"no-such-program\\x1b[2J\", \"-c\"";

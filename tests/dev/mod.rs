@@ -2,7 +2,7 @@
 
 mod access;
 mod changes;
-mod ending;
+mod shutdown;
 mod examples;
 mod failures;
 

@@ -42,7 +42,7 @@ fn an_addon_refuses_commands_that_are_not_for_its_platform() {
 }
 
 #[test]
-fn files_are_the_same_each_time_and_a_program_of_the_node_is_refused() {
+fn output_is_deterministic_and_host_executables_are_rejected() {
     let environment = TestEnvironment::new();
     let shop = example("shop");
     for target in ["kubernetes", "nomad"] {

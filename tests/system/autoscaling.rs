@@ -50,7 +50,7 @@ fn until_it_has(cluster: &DevCluster<'_>, replicas: u32) {
 }
 
 #[test]
-fn replicas_follow_the_load_within_their_bounds_and_people_stay_in_charge() {
+fn autoscaling_respects_bounds_and_manual_overrides() {
     require::program("python3");
     let environment = TestEnvironment::new();
     let cluster = start(&environment, r#"max = var("max", default = 4), mode = var("mode", default = "act")"#, "5", 0);
@@ -97,7 +97,7 @@ fn replicas_follow_the_load_within_their_bounds_and_people_stay_in_charge() {
 }
 
 #[test]
-fn after_two_days_replicas_are_ordered_before_the_rush() {
+fn after_two_days_the_forecast_scales_up_before_the_peak() {
     require::program("python3");
     let environment = TestEnvironment::new();
     let cluster = start(&environment, r#"max = 4, day = "20s""#, "40 if t % 20 >= 14 else 5", 2);
@@ -127,7 +127,7 @@ fn after_two_days_replicas_are_ordered_before_the_rush() {
 }
 
 #[test]
-fn mistakes_in_auto_are_refused_by_check() {
+fn check_rejects_invalid_autoscaling() {
     let environment = TestEnvironment::new();
     for (arguments, expected) in [
         ("auto(min = 5, max = 2)", "must be from min (5)"),

@@ -135,7 +135,7 @@ fn short(path: &str) -> String {
 }
 
 #[test]
-fn nodes_go_to_another_system_in_waves_and_all_go_back_from_a_bad_one() {
+fn systems_roll_out_in_waves_and_a_bad_one_is_rolled_back() {
     let mut fleet = Fleet::start(&["v1", "v2", "v3:other", "v4"]);
     let outcome = fleet.apply("v1");
     assert_eq!(outcome.code, Some(0), "{outcome:#?}");
@@ -187,7 +187,7 @@ fn nodes_go_to_another_system_in_waves_and_all_go_back_from_a_bad_one() {
 }
 
 #[test]
-fn a_node_goes_back_on_request() {
+fn a_node_rolls_back_on_request() {
     let mut fleet = Fleet::start(&["v1", "v2"]);
     for version in ["v1", "v2"] {
         let outcome = fleet.apply(version);

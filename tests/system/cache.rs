@@ -92,7 +92,7 @@ fn noise(length: usize) -> Vec<u8> {
 }
 
 #[test]
-fn a_full_disk_is_told_and_nothing_of_the_upload_is_there() {
+fn a_full_disk_is_reported_and_leaves_no_partial_upload() {
     require::root();
     require::program("unshare");
     let environment = TestEnvironment::new();
@@ -148,7 +148,7 @@ fn chunked(body: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn a_key_is_made_once_and_nobody_else_reads_it() {
+fn a_key_is_generated_once_with_private_permissions() {
     use std::os::unix::fs::PermissionsExt;
     let environment = TestEnvironment::new();
     let public = environment.ok(["cache", "key", "generate", "shop-1", "--out", "key"]);
@@ -165,7 +165,7 @@ fn a_key_is_made_once_and_nobody_else_reads_it() {
 }
 
 #[test]
-fn another_address_than_a_loopback_one_needs_tls() {
+fn a_non_loopback_address_requires_tls() {
     let environment = TestEnvironment::new();
     let outcome = environment.run(["cache", "serve", "--dir", "cache", "--listen", "0.0.0.0:0"]);
     assert_eq!(outcome.code, Some(1));
@@ -219,7 +219,7 @@ fn a_directory_is_filled_served_verified_and_cleaned_up() {
 }
 
 #[test]
-fn a_server_that_is_killed_within_an_upload_shows_nothing_of_it() {
+fn a_crash_during_an_upload_exposes_no_partial_data() {
     let environment = TestEnvironment::new();
     let (path, root) = added(&environment, &noise(4 << 20));
     let root = root.to_str().unwrap();

@@ -111,7 +111,7 @@ fn serve_hostile(image: &TestImage) -> String {
 }
 
 #[test]
-fn a_registry_that_hangs_or_lies_is_named() {
+fn a_hanging_or_malicious_registry_is_reported() {
     require::program("/bin/busybox");
     let environment = TestEnvironment::new();
     let address = serve_hostile(&TestImage::busybox());
@@ -190,7 +190,7 @@ fn remove_empty_groups() -> std::sync::Arc<()> {
 }
 
 #[test]
-fn settings_hold_and_broken_containers_leave_the_others_alone() {
+fn settings_are_enforced_and_broken_containers_are_isolated() {
     require::root();
     require::programs(&["podman", "/bin/busybox"]);
     let mut node = Node::new(47);
@@ -259,7 +259,7 @@ exec podman "$@"
 "#;
 
 #[test]
-fn a_killed_podman_and_a_full_disk_are_named_and_overcome() {
+fn a_killed_podman_and_a_full_disk_are_reported_and_recovered_from() {
     require::root();
     require::programs(&["podman", "/bin/busybox", "unshare"]);
     let mut node = Node::new(48);
@@ -315,7 +315,7 @@ one("web", ["sh", "-c", "trap 'cat /etc/peers' HUP; while :; do sleep 1 & wait; 
 "#;
 
 #[test]
-fn containers_from_a_dockerfile_find_each_other_and_follow_their_files() {
+fn dockerfile_containers_discover_each_other_and_rebuild_on_change() {
     require::programs(&["podman", "/bin/busybox"]);
     let registry = TestRegistry::start();
     registry.push("library/busybox", "latest", &TestImage::busybox());

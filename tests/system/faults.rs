@@ -271,7 +271,7 @@ fn servers_survive_kills_stalls_and_partitions() {
 }
 
 #[test]
-fn a_node_that_is_cut_off_is_replaced_and_nothing_runs_twice() {
+fn a_partitioned_node_fails_over_and_nothing_runs_twice() {
     require::root();
     require::programs(&["ip", "nft"]);
     let fleet = Fleet::start();

@@ -24,7 +24,7 @@ fn talks_to(cluster: &SecureCluster, node: &str, address: &str) -> bool {
 }
 
 #[test]
-fn agents_move_to_the_leader_and_outlast_one_that_stands_still() {
+fn agents_connect_to_the_leader_and_survive_a_stalled_one() {
     require::program("ss");
     let mut cluster = SecureCluster::start();
     let nodes = ["n1", "n2", "n3", "n4"];
@@ -76,13 +76,13 @@ fn refusal_after(exclude: impl FnOnce(&SecureCluster)) -> String {
 }
 
 #[test]
-fn the_connection_of_a_removed_machine_gets_nothing_more() {
+fn an_open_connection_of_a_removed_machine_is_denied() {
     let refusal = refusal_after(|cluster| drop(cluster.environment.ok(["node", "remove", "n1", "--force"])));
     assert!(refusal.contains("no longer valid"), "{refusal}");
 }
 
 #[test]
-fn the_connection_of_a_machine_that_a_rotation_left_out_gets_nothing_more() {
+fn an_open_connection_of_a_machine_excluded_from_a_rotation_is_denied() {
     let refusal = refusal_after(|cluster| {
         cluster.environment.ok(["auth", "ca", "rotate", "--spread", "0s"]);
         for phase in ["distributing", "renewing"] {
@@ -96,7 +96,7 @@ fn the_connection_of_a_machine_that_a_rotation_left_out_gets_nothing_more() {
 }
 
 #[test]
-fn a_second_agent_of_a_node_starts_its_singleton_only_when_that_of_the_first_has_ended() {
+fn a_duplicate_agent_starts_a_singleton_only_after_the_first_has_stopped() {
     let mut cluster = SecureCluster::start();
     cluster.join(&["n1"]);
     let seconds = format!("100{}.5", std::process::id());

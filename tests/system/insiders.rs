@@ -40,7 +40,7 @@ fn say(directory: &Path, url: &str, heartbeats: impl Iterator<Item = Value>) -> 
 }
 
 #[test]
-fn a_node_in_wrong_hands_tells_others_addresses_alone_and_wipes_no_events() {
+fn a_compromised_node_can_only_spoof_addresses_and_cannot_erase_events() {
     let mut cluster = SecureCluster::start();
     cluster.join(&["n1"]);
     cluster.kill("n1");
@@ -125,7 +125,7 @@ fn answer(stream: TcpStream, status: &str) -> std::io::Result<String> {
 }
 
 #[test]
-fn who_reads_secrets_is_written_down_and_who_may_no_longer_read_is_cut_off() {
+fn secret_reads_are_audited_and_revoked_users_are_disconnected() {
     let mut cluster = SecureCluster::start();
     let (url, sent) = collector();
     cluster.kill("s1");

@@ -127,7 +127,7 @@ fn events(cluster: &SecureCluster) -> Vec<String> {
 }
 
 #[test]
-fn a_sink_that_misbehaves_gets_everything_in_the_end() {
+fn a_faulty_sink_eventually_receives_every_line() {
     let loki = LogServer::start();
     let mut cluster = SecureCluster::start();
     cluster.join(&["n1"]);
@@ -190,7 +190,7 @@ fn a_sink_that_misbehaves_gets_everything_in_the_end() {
 }
 
 #[test]
-fn a_team_sends_only_its_own_output_away() {
+fn a_team_can_only_ship_its_own_logs() {
     let environment = TestEnvironment::new();
     let refused = |sink: &str| {
         let text = format!(

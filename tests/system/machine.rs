@@ -119,7 +119,7 @@ fn quoted(text: &str) -> String {
 }
 
 #[test]
-fn a_machines_systemd_runs_services_with_users_of_their_own() {
+fn system_units_run_as_dedicated_users() {
     require::root();
     require::programs(&["nix", "unshare", "python3"]);
     let manager = cgroup::manager();

@@ -80,7 +80,7 @@ fn url(status: &Value, service: &str) -> String {
 }
 
 #[test]
-fn each_is_evaluated_once_and_what_is_the_same_never_again() {
+fn evaluations_are_deduplicated_and_cached() {
     let shop = Shop::new();
     let first = shop.build();
     assert_eq!((first["evaluated"].as_u64(), shop.evaluations()), (Some(2), 2), "{first:#}");
@@ -141,7 +141,7 @@ fn gc_roots(directory: &Path) -> BTreeSet<std::path::PathBuf> {
 }
 
 #[test]
-fn dev_builds_serves_and_goes_back() {
+fn dev_builds_serves_and_rolls_back() {
     let shop = Shop::new();
     // Agents keep old releases only while their disk has room, so the test needs its own.
     let disk = SmallDisk::mount(&shop.environment.path("home"), "1g");
@@ -215,7 +215,7 @@ fn dev_builds_serves_and_goes_back() {
 }
 
 #[test]
-fn what_is_shown_of_a_node_is_what_it_runs() {
+fn node_show_matches_what_the_node_runs() {
     let shop = Shop::new();
     let file = shop.file();
     let refused = shop.environment.run(["compile", file.to_str().unwrap(), "--target", "nix", "--out", "out"]);

@@ -146,7 +146,7 @@ if var("agent", default = True):
 "#;
 
 #[test]
-fn jobs_are_planned_run_followed_and_reverted() {
+fn jobs_are_planned_run_monitored_and_reverted() {
     let mut environment = TestEnvironment::new();
     let model = Arc::<Mutex<NomadModel>>::default();
     environment.write("icefield.star", FILE);

@@ -115,7 +115,7 @@ fn machines_that_join_at_once_get_the_next_names_up_to_the_limit() {
 }
 
 #[test]
-fn a_token_of_a_pool_opens_nothing_else() {
+fn a_pool_token_grants_no_other_access() {
     let cluster = start();
     let token = pool_token(&cluster, "db", "9", "1h");
     let answer = |request: EnrollRequest| enroll(&cluster, &[request]).remove(0);
@@ -166,7 +166,7 @@ fn replicas_are_placed_by_the_labels_that_machines_report() {
 }
 
 #[test]
-fn a_seed_makes_one_node_however_often_it_is_used() {
+fn joining_with_a_seed_is_idempotent() {
     let mut cluster = start();
     cluster.environment.ok(["machine", "seed", "web", "--count", "3", "--out", "seeds"]);
 
@@ -247,7 +247,7 @@ fn copies_of_a_disk_that_was_about_to_join_get_names_of_their_own() {
 }
 
 #[test]
-fn a_seed_is_fetched_when_its_server_comes_and_is_gone_once_it_was_used() {
+fn a_seed_fetch_is_retried_and_a_used_seed_is_deleted() {
     let mut cluster = start();
     let address = cluster.address("seeds");
     cluster.environment.ok(["machine", "seed", "web-7", "--url", &format!("http://{address}"), "--out", "served"]);
@@ -269,7 +269,7 @@ fn a_seed_is_fetched_when_its_server_comes_and_is_gone_once_it_was_used() {
 }
 
 #[test]
-fn the_time_is_taken_only_from_a_server_of_the_cluster_that_was_not_outdated_at_the_seeds_making() {
+fn time_is_accepted_only_from_a_cluster_server_not_expired_at_seed_creation() {
     let cluster = start();
     let now = Timestamp::EPOCH + std::time::UNIX_EPOCH.elapsed().unwrap().into();
     let authority = pool_token(&cluster, "web", "1", "1h").authority();

@@ -178,7 +178,7 @@ fn rollout(status: &Value) -> &Value {
 }
 
 #[test]
-fn no_call_fails_while_a_surge_or_green_replaces_what_serves() {
+fn no_request_fails_during_a_surge_or_blue_green_rollout() {
     require::program("python3");
     for update in [SURGING, BLUE_GREEN] {
         let environment = TestEnvironment::new();
@@ -204,7 +204,7 @@ fn no_call_fails_while_a_surge_or_green_replaces_what_serves() {
 }
 
 #[test]
-fn a_canary_waits_for_a_person() {
+fn a_canary_waits_for_manual_promotion() {
     require::program("python3");
     let environment = TestEnvironment::new();
     let cluster = start(&environment, CANARY);
@@ -228,7 +228,7 @@ fn a_canary_waits_for_a_person() {
 }
 
 #[test]
-fn a_bad_version_goes_back_by_itself() {
+fn a_bad_version_rolls_back_automatically() {
     require::program("python3");
     let environment = TestEnvironment::new();
     let cluster = start(&environment, SURGING);
@@ -252,7 +252,7 @@ fn a_bad_version_goes_back_by_itself() {
 }
 
 #[test]
-fn an_undo_goes_as_far_back_as_asked() {
+fn undo_rolls_back_to_the_requested_revision() {
     require::program("python3");
     let environment = TestEnvironment::new();
     let cluster = start(&environment, SURGING);
@@ -271,7 +271,7 @@ fn an_undo_goes_as_far_back_as_asked() {
 }
 
 #[test]
-fn who_stops_following_leaves_the_rollout_at_work() {
+fn a_rollout_continues_after_the_client_detaches() {
     require::program("python3");
     let environment = TestEnvironment::new();
     let cluster = start(&environment, SURGING);

@@ -106,7 +106,7 @@ fn machines_join_and_are_drained_before_they_are_replaced_or_destroyed() {
 }
 
 #[test]
-fn neither_data_nor_the_machines_of_a_lost_state_are_given_up() {
+fn volumes_and_machines_of_a_lost_state_are_not_destroyed() {
     require::program("tofu");
     let cloud = PretendCloud::start(
         r#"service("db", run = exec(["sleep", "infinity"]), cpu = "100m", volumes = {"data": volume()})"#,
@@ -146,7 +146,7 @@ fn state(environment: &TestEnvironment, name: &str) -> Value {
 }
 
 #[test]
-fn a_large_pool_has_further_states_which_go_when_it_shrinks() {
+fn a_large_pool_shards_its_state_and_drops_shards_when_it_shrinks() {
     require::program("tofu");
     let mut environment = TestEnvironment::new();
     environment.write("icefield.star", WORKERS);
@@ -170,7 +170,7 @@ fn a_large_pool_has_further_states_which_go_when_it_shrinks() {
 }
 
 #[test]
-fn any_text_and_any_secret_reach_their_resource() {
+fn arbitrary_strings_and_secrets_reach_their_resource() {
     require::program("tofu");
     let mut environment = TestEnvironment::new();
     environment.set("ICEFIELD_SECRET_A_B", "${hidden}");

@@ -64,7 +64,7 @@ fn stolen_authority(cluster: &SecureCluster) -> CertificateAuthority {
 }
 
 #[test]
-fn whoever_has_the_authoritys_key_can_pass_for_nobody() {
+fn a_stolen_ca_key_does_not_allow_impersonation() {
     let mut cluster = SecureCluster::start();
     cluster.add_server("s2");
     let url = cluster.url("s1");
@@ -137,7 +137,7 @@ fn whoever_has_the_authoritys_key_can_pass_for_nobody() {
 }
 
 #[test]
-fn a_removed_server_is_refused_by_agents_and_by_peoples_commands() {
+fn a_removed_server_is_rejected_by_agents_and_the_cli() {
     let mut cluster = SecureCluster::start();
     cluster.add_server("s2");
     cluster.add_server("s3");
@@ -213,7 +213,7 @@ fn admin_token(cluster: &SecureCluster) -> String {
 }
 
 #[test]
-fn a_backup_without_its_key_becomes_a_cluster_with_another_authority() {
+fn a_backup_without_its_key_is_restored_with_a_new_ca() {
     let mut cluster = SecureCluster::start();
     let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     cluster.agent("n1", &["s1"], &["--join", &token]);

@@ -48,7 +48,7 @@ fn words(line: &str) -> Vec<String> {
 }
 
 #[test]
-fn what_is_shown_of_a_node_is_what_its_systemd_runs() {
+fn node_show_matches_the_running_systemd_units() {
     require::program("nix");
     let systemd = Systemd::start();
     let mut environment = TestEnvironment::new();

@@ -183,7 +183,7 @@ fn a_move_to_a_node_that_dies_leaves_the_data_where_it_was() {
 }
 
 #[test]
-fn a_database_goes_on_with_its_data_on_another_node() {
+fn a_database_resumes_with_its_data_on_another_node() {
     require::root();
     require::program("psql");
     let node = "node(\"n1\", cpu = 2, memory = \"2GiB\")";

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 
 use crate::dev_cluster::binary;
-use crate::figure::{TimeStatistics, Times};
+use crate::statistics::{TimeStatistics, Times};
 use crate::{Common, Failure};
 
 /// The times, and the effect of changing one service.

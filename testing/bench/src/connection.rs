@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_is_whole_when_its_body_is_there() {
+    fn a_response_is_complete_once_its_body_has_arrived() {
         assert_eq!(whole(b"HTTP/1.1 200 OK\r\nContent-Le"), None);
         assert_eq!(whole(b"HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\n{"), Some((38, 5)));
         assert_eq!(whole(b"HTTP/1.1 204 No Content\r\n\r\n"), Some((27, 0)));

@@ -1,7 +1,7 @@
 use std::time::Duration;
 
 use crate::dev_cluster::DevCluster;
-use crate::figure::Times;
+use crate::statistics::Times;
 use crate::{Common, Failure};
 
 /// Measures the time from the command until all replicas are healthy, for examples/hello.

@@ -1,7 +1,7 @@
 //! The measurement of each subcommand.
 
 use crate::{
-    Bench, Failure, Figure, abuse, activation, agent_idle, bridge, cache, compile, dev_start, dns, drivers, failover,
+    Bench, Failure, Figure, abuse, activation, agent_idle, kubernetes_scheduler, cache, compile, dev_start, dns, drivers, failover,
     files, leader_kill, logs, machines, nix_evals, node_kill, placement, print, push, raft_writes, replica_kill,
     right_size, roadef, rollout, scale, sim, stall, stop, time, traffic,
 };
@@ -75,7 +75,7 @@ pub(crate) fn run(bench: &Bench) -> Result<(), Failure> {
             Figure::Machines(arguments) => print(common, &machines::measure(common, arguments).await?),
             // Its client blocks, which a thread of the runtime may not.
             Figure::Bridge(arguments) => {
-                let measure = || bridge::measure(common, arguments).map_err(|failure| failure.to_string());
+                let measure = || kubernetes_scheduler::measure(common, arguments).map_err(|failure| failure.to_string());
                 print(common, &std::thread::scope(|scope| scope.spawn(measure).join()).map_err(|_| "it has panicked")??)
             }
             Figure::Push(arguments) => print(common, &push::measure(common, arguments).await?),

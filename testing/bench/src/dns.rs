@@ -14,7 +14,7 @@ use rustix::thread::{CpuSet, sched_setaffinity};
 use serde::Serialize;
 
 use crate::dev_cluster::{DevCluster, all_healthy, kill};
-use crate::figure::TimeStatistics;
+use crate::statistics::TimeStatistics;
 use crate::machine::Machine;
 use crate::random::Random;
 use crate::{Common, Failure};

@@ -7,7 +7,7 @@ use icefield_spec::{Revision, Spec};
 use serde::Serialize;
 
 use crate::dev_cluster::{DevCluster, kill};
-use crate::figure::Times;
+use crate::statistics::Times;
 use crate::{Common, Failure};
 
 /// The times, and the number of writes that survived.

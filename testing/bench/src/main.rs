@@ -4,7 +4,7 @@
 mod abuse;
 mod activation;
 mod agent_idle;
-mod bridge;
+mod kubernetes_scheduler;
 mod cache;
 mod compile;
 mod connection;
@@ -14,7 +14,7 @@ mod dispatch;
 mod dns;
 mod drivers;
 mod failover;
-mod figure;
+mod statistics;
 mod files;
 mod leader_kill;
 mod logs;
@@ -274,7 +274,7 @@ enum Figure {
     Machines(machines::MachinesArguments),
     /// Pending pods with the bridge and with the scheduler of Kubernetes alone: goals no slower, and a fifth less cost.
     /// Manifests of 1,000 services: goal 1 s. Needs etcd, kube-apiserver and kube-scheduler
-    Bridge(bridge::BridgeArguments),
+    Bridge(kubernetes_scheduler::BridgeArguments),
     /// Deploys by `git push`: goals 500 ms beyond a push to a bare repository and the health wait, no failure among 20 users at
     /// once, 64 MiB of memory for 200 MB, and 100 ms to refuse 10^10 files. Needs root, sshd and bubblewrap
     Push(push::PushArguments),

@@ -3,7 +3,7 @@ use std::time::{Duration, Instant};
 use icefield_api::{NodeState, Status};
 
 use crate::dev_cluster::{DevCluster, all_healthy};
-use crate::figure::Times;
+use crate::statistics::Times;
 use crate::{Common, Failure};
 
 /// Measures the time from a node's death until all its replicas are healthy on other nodes. The nodes are killed in

@@ -3,7 +3,7 @@ use std::time::{Duration, Instant};
 use icefield_api::{ReplicaState, Status};
 
 use crate::dev_cluster::{DevCluster, all_healthy, kill};
-use crate::figure::Times;
+use crate::statistics::Times;
 use crate::{Common, Failure};
 
 /// Measures the time from `kill -9` of a replica until it is healthy again. The replicas are killed in turn.

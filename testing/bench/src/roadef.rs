@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn says_which_file_is_wrong() {
+    fn errors_name_the_invalid_file() {
         let directory = tempfile::tempdir().unwrap();
         let model = directory.path().join("model");
         fs::write(&model, "1\n0 ten\n").unwrap();

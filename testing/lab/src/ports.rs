@@ -48,7 +48,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_can_come_and_go_on_a_reserved_port() {
+    fn a_server_can_rebind_a_reserved_port() {
         let address = reserve_port().unwrap();
         for _ in 0..2 {
             assert_eq!(TcpStream::connect(address).unwrap_err().kind(), io::ErrorKind::ConnectionRefused);

@@ -130,10 +130,10 @@ fn workers_register_under_the_names_of_their_seeds() {
     assert_eq!([&control["metadata"]["name"], &worker["metadata"]["name"]], ["control-1", "workers-2"]);
     assert_eq!([&worker["metadata"]["labels"]["pool"], &worker["metadata"]["labels"]["disk"]], ["workers", "ssd"]);
     assert!(worker["status"]["nodeInfo"]["containerRuntimeVersion"].as_str().unwrap().starts_with("containerd://"));
-    a_later_worker_from_a_cloud_comes_and_goes(&environment, &hosts, programs, &file);
+    a_cloud_worker_is_added_and_removed_later(&environment, &hosts, programs, &file);
 }
 
-fn a_later_worker_from_a_cloud_comes_and_goes(
+fn a_cloud_worker_is_added_and_removed_later(
     environment: &TestEnvironment,
     hosts: &Hosts,
     programs: &Path,

@@ -20,7 +20,7 @@ service("db", user = "root", volumes = {"data": volume()}, env = {"TRICK": "it's
 "##;
 
 #[test]
-fn podman_makes_the_declared_command() {
+fn podman_generates_the_declared_command() {
     let quadlet = require::program("quadlet");
     let environment = TestEnvironment::new();
     environment.write("icefield.star", CONTAINER);

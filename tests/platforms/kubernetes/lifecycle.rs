@@ -149,7 +149,7 @@ fn declare(environment: &TestEnvironment) {
 }
 
 #[test]
-fn kills_and_updates_end_alike() {
+fn kills_and_updates_have_the_same_outcome_on_both_platforms() {
     let lab = KubernetesLab::start(&[("n1", "a", "any"), ("n2", "a", "any"), ("n3", "b", "any")]);
     let environment = TestEnvironment::new();
     [&environment, &lab.environment].into_iter().for_each(declare);

@@ -1,7 +1,7 @@
 //! Declarations on a real control plane of Kubernetes.
 
-mod answers;
-mod applying;
+mod workloads;
+mod apply;
 mod scheduler;
 mod conformance;
 mod istio;

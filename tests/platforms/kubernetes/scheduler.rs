@@ -88,7 +88,7 @@ fn bare_pod(lab: &KubernetesLab, name: &str) -> Value {
 }
 
 #[test]
-fn the_bridge_places_explains_and_rebalances() {
+fn the_scheduler_places_explains_and_rebalances() {
     let lab = KubernetesLab::start(&NODES);
     let scheduler = install(&lab);
     lab.expect(0, "apply --yes");
@@ -137,7 +137,7 @@ fn the_bridge_places_explains_and_rebalances() {
     ] {
         assert_eq!(own.send(method, path, &json!({})).0, 403, "{method} {path}");
     }
-    the_forecast_of_another_cluster_reserves_room(&lab);
+    the_forecast_of_another_cluster_reserves_capacity(&lab);
     a_pod_goes_to_the_node_with_a_good_clock(&lab);
 }
 
@@ -157,7 +157,7 @@ fn a_pod_goes_to_the_node_with_a_good_clock(lab: &KubernetesLab) {
     wait_for("the label's removal", || label().is_null());
 }
 
-fn the_forecast_of_another_cluster_reserves_room(lab: &KubernetesLab) {
+fn the_forecast_of_another_cluster_reserves_capacity(lab: &KubernetesLab) {
     let file = r#"
 cluster("lab")
 node("n1", cpu = 4, memory = "4GiB")
@@ -173,7 +173,7 @@ service("web", run = exec(["sleep", "600"]), replicas = auto(min = 6, max = 9))
 }
 
 #[test]
-fn no_pod_waits_for_a_bridge_that_is_away() {
+fn pods_are_not_blocked_while_the_scheduler_is_down() {
     let lab = KubernetesLab::start(&NODES);
     let first = install(&lab);
     lab.expect(0, "apply --yes");

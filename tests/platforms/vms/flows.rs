@@ -7,7 +7,7 @@ use super::microvms::cache;
 use crate::common::{TestEnvironment, example};
 
 #[test]
-fn the_frames_of_the_press_keep_to_their_windows() {
+fn frames_of_the_press_example_stay_within_their_gate_windows() {
     icefield_lab::require::program("qemu-system-x86_64");
     let environment = TestEnvironment::new();
     environment.ok(["compile", example("press").to_str().unwrap(), "--target", "systemd", "--out", "press"]);

@@ -100,7 +100,7 @@ service("twin", replicas = 2, memory = "160MiB", update = rolling(deadline = "1h
 "#;
 
 #[test]
-fn guests_that_do_not_boot_say_why_and_those_from_a_snapshot_differ() {
+fn boot_failures_are_explained_and_snapshot_clones_are_unique() {
     let mut node = node(54);
     node.join(&[]);
     node.declare(FAILURES);

@@ -56,7 +56,7 @@ fn result(outcome: &Outcome) -> (String, PathBuf) {
 }
 
 #[test]
-fn every_format_has_the_program_and_nothing_of_one_machine() {
+fn every_format_contains_the_binary_and_no_machine_specific_state() {
     let environment = project();
     let convert = |format| format!("qemu-img convert -f {format} \"$0\" disk.raw");
     for (format, unpack) in [
@@ -104,7 +104,7 @@ fn an_image_is_built_once_for_all_who_share_a_cache() {
 }
 
 #[test]
-fn no_link_of_a_root_leads_to_the_files_of_this_computer() {
+fn symlinks_in_a_rootfs_cannot_reach_host_files() {
     let environment = project();
     let own = environment.write("own/ssh_host_rsa_key", "of this computer");
     fs::remove_dir_all(environment.path("root/etc/ssh")).unwrap();
@@ -117,7 +117,7 @@ fn no_link_of_a_root_leads_to_the_files_of_this_computer() {
 }
 
 #[test]
-fn the_time_of_a_base_is_in_its_image() {
+fn an_image_includes_the_time_config_of_its_base() {
     let environment = project();
     environment.write("icefield.star", &FILE.replace(r#"root = "root""#, r#"root = "root", time = ntp(["10.0.0.1"])"#));
     let refused = build(&environment, "home", &["--format", "netboot"]);

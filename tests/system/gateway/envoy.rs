@@ -80,7 +80,7 @@ fn observe(proxy: &Entrance, url: &str, options: &[&str]) -> Value {
 }
 
 #[test]
-fn envoy_answers_like_the_own_proxy_and_follows_the_cluster() {
+fn envoy_matches_the_builtin_proxy_and_receives_updates() {
     require::programs(&["envoy", "curl"]);
     let environment = TestEnvironment::new();
     let routes = ROUTES.replace("http = dynamic(), https = dynamic()", "http = 7080, https = 7443");

@@ -8,7 +8,7 @@ use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment};
 
 #[test]
-fn hostile_clients_and_services_harm_nobody() {
+fn malicious_clients_and_upstreams_do_not_affect_others() {
     require::programs(&["curl", "openssl"]);
     let environment = TestEnvironment::new();
     let starlark = r#"gateway("public", on = {"role": "edge"}, http = dynamic(), connections = 200, routes = [
@@ -71,7 +71,7 @@ except ConnectionResetError: pass"#;
 }
 
 #[test]
-fn connections_that_a_replica_has_spoilt_fail_no_other_request() {
+fn poisoned_upstream_connections_fail_no_other_request() {
     require::programs(&["curl", "openssl"]);
     let environment = TestEnvironment::new();
     let starlark =

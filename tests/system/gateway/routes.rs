@@ -28,7 +28,7 @@ gateway("public", on = {"role": "edge"}, http = dynamic(), https = dynamic(), tl
 ])"#;
 
 #[test]
-fn requests_go_where_their_routes_lead() {
+fn requests_are_routed_to_the_matching_service() {
     require::programs(&["curl", "openssl"]);
     let environment = TestEnvironment::new();
     let cluster = DevCluster::start(&environment, &declare(&environment, ROUTES), None);
@@ -38,7 +38,7 @@ fn requests_go_where_their_routes_lead() {
         ["http://a.test/", "http://a.test/api/"].iter().all(|url| gateway.curl(url, &[]).status == 200)
     });
     protocols(&gateway);
-    answers_of_its_own(&gateway);
+    direct_responses(&gateway);
     limits(&environment, &gateway);
     logins(&environment, &gateway);
     streams(&gateway);
@@ -87,7 +87,7 @@ fn protocols(gateway: &Entrance) {
     assert_eq!(names.len(), 2);
 }
 
-fn answers_of_its_own(gateway: &Entrance) {
+fn direct_responses(gateway: &Entrance) {
     let moved = gateway.curl("http://www.a.test/x?y", &[]);
     assert!(moved.status == 301 && moved.head.contains("location: https://a.test/x?y"), "{moved:?}");
     let page = gateway.curl("http://off.test/", &[]);
@@ -164,7 +164,7 @@ fn streams(gateway: &Entrance) {
 }
 
 #[test]
-fn calls_of_grpc_keep_their_protocol_and_their_trailers() {
+fn grpc_calls_keep_their_protocol_and_trailers() {
     require::programs(&["nghttp", "/usr/sbin/nghttpd"]);
     let environment = TestEnvironment::new();
     let starlark = r#"
@@ -205,7 +205,7 @@ fn the_shop_is_reached_by_name_over_https() {
 }
 
 #[test]
-fn mistakes_in_routes_are_refused_by_check() {
+fn check_rejects_invalid_routes() {
     let environment = TestEnvironment::new();
     for (arguments, expected) in [
         (r#"[route("a.test", to = "wbe")]"#, "did you mean \"web\"?"),

@@ -110,7 +110,7 @@ fn impostors_fail(cluster: &SecureCluster, hosts: &Hosts, db: &str, seen: &Value
 }
 
 #[test]
-fn nothing_is_in_the_clear_and_nobody_gets_around_the_mesh() {
+fn traffic_is_encrypted_and_the_mesh_cannot_be_bypassed() {
     require::root();
     require::programs(&["ip", "nft"]);
     let hosts = Hosts::new(STRANGER).expect("cannot create network namespaces");
@@ -192,7 +192,7 @@ allow("web", to = "api")
 "#;
 
 #[test]
-fn containers_on_a_bridge_are_known_and_kept_apart() {
+fn containers_on_a_bridge_are_identified_and_isolated() {
     require::programs(&["podman", "/bin/busybox"]);
     let hosts = Hosts::new(STRANGER).expect("cannot create network namespaces");
     Hosts::enter(&hosts.namespace(STRANGER)).unwrap();

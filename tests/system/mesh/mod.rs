@@ -213,7 +213,7 @@ allow("teller", to = "bank/vault", paths = ["/open"])"#
 }
 
 #[test]
-fn mistakes_in_the_mesh_are_refused_by_check() {
+fn check_rejects_invalid_mesh_config() {
     let environment = TestEnvironment::new();
     for (more, expected) in [
         (r#"allow("web", to = "api")"#, "api is not in the mesh"),

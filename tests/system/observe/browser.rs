@@ -46,7 +46,7 @@ fn the_command_line_logs_in_by_browser_device_code_and_id_token() {
 }
 
 #[test]
-fn people_log_in_get_their_roles_and_run_no_script_of_a_tenant() {
+fn users_log_in_get_their_roles_and_are_safe_from_tenant_xss() {
     let mut cluster = cluster_for_sso();
     cluster.join(&["n1"]);
     run_script("users.mjs", &cluster.environment, &[&cluster.url("s1")]);

@@ -34,7 +34,7 @@ Server((os.environ["ICEFIELD_ADDRESS"], int(os.environ["PORT_HTTP"])), Metrics).
 "##;
 
 #[test]
-fn hostile_metrics_are_named_and_harm_nobody() {
+fn malicious_metrics_are_reported_and_contained() {
     require::program("python3");
     let environment = TestEnvironment::new();
     let program = environment.write("hostile.py", HOSTILE);

@@ -46,7 +46,7 @@ fn mail_server() -> (SocketAddr, Arc<Mutex<String>>) {
 }
 
 #[test]
-fn an_objective_in_danger_alerts_by_webhook_mail_and_command() {
+fn an_slo_at_risk_alerts_by_webhook_mail_and_command() {
     require::program("python3");
     let mut cluster = SecureCluster::start();
     let hook = LogServer::start();
@@ -119,7 +119,7 @@ telemetry(interval = "1s", alerts = [
 }
 
 #[test]
-fn a_crash_loop_alerts_without_an_objective_and_a_dead_mans_switch_is_called() {
+fn a_crash_loop_alerts_without_an_slo_and_a_dead_mans_switch_is_pinged() {
     let environment = TestEnvironment::new();
     let hook = LogServer::start();
     let switch = LogServer::start();

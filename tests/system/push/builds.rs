@@ -89,7 +89,7 @@ fn nix_builds_in_a_sandbox_within_its_limits() {
 }
 
 #[test]
-fn ctrl_c_ends_the_build() {
+fn ctrl_c_cancels_the_build() {
     require::program("nix");
     let environment = with_nix();
     let mut anna = Pusher::new(&environment, "anna");
@@ -133,7 +133,7 @@ fn a_flake_may_not_set_the_operators_options() {
 }
 
 #[test]
-fn a_dockerfile_and_a_compose_file_are_built_without_the_servers_rights() {
+fn dockerfile_and_compose_builds_run_without_the_servers_privileges() {
     require::programs(&["podman", "/bin/busybox"]);
     let registry = TestRegistry::start();
     registry.push("library/busybox", "1.37", &TestImage::busybox());

@@ -66,7 +66,7 @@ fn branches_are_environments_and_a_failed_one_does_not_move() {
 }
 
 #[test]
-fn a_repository_without_a_declaration_gets_one_that_can_be_committed() {
+fn a_repository_without_a_config_gets_one_that_can_be_committed() {
     require::program("python3");
     let environment = TestEnvironment::new();
     let mut anna = Pusher::new(&environment, "anna");
@@ -106,7 +106,7 @@ fn a_repository_without_a_declaration_gets_one_that_can_be_committed() {
 }
 
 #[test]
-fn a_canary_that_waits_for_a_person_goes_on_with_confirm() {
+fn a_pushed_canary_continues_after_manual_promotion() {
     let environment = TestEnvironment::new();
     let mut anna = Pusher::new(&environment, "anna");
     let cluster = anna.start_dev(&environment, &["--servers", "1"]);
@@ -123,7 +123,7 @@ fn a_canary_that_waits_for_a_person_goes_on_with_confirm() {
 }
 
 #[test]
-fn many_pushes_and_shallow_ones_leave_a_whole_repository() {
+fn repeated_and_shallow_pushes_leave_the_repository_intact() {
     let environment = TestEnvironment::new();
     let mut anna = Pusher::new(&environment, "anna");
     let cluster = anna.start_dev(&environment, &["--servers", "1"]);

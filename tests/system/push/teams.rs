@@ -48,7 +48,7 @@ fn user(cluster: &SecureCluster, name: &str, rights: &[&str], port: u16) -> (Pus
 }
 
 #[test]
-fn no_team_reaches_another() {
+fn teams_are_isolated_from_each_other() {
     let mut cluster = cluster("namespace(\"shop\", replicas = 2)\npush(repositories = 1, storage = \"100KiB\")\n");
     let [port, _] = endpoint(&mut cluster, "s1");
     let (anna, annas) = user(&cluster, "anna", &["--role", "deployer", "--namespace", "shop"], port);
@@ -109,7 +109,7 @@ fn no_team_reaches_another() {
 }
 
 #[test]
-fn a_push_whose_endpoint_dies_is_taken_back() {
+fn a_push_whose_endpoint_dies_is_rolled_back() {
     let mut cluster = cluster("");
     let [port, _] = endpoint(&mut cluster, "s1");
     let (anna, _) = user(&cluster, "anna", &["--role", "deployer", "--namespace", "shop"], port);
@@ -134,7 +134,7 @@ fn a_push_whose_endpoint_dies_is_taken_back() {
 }
 
 #[test]
-fn a_push_survives_its_server_and_any_other_one_goes_on() {
+fn a_push_survives_the_loss_of_its_server() {
     let mut cluster = cluster("");
     for server in ["s2", "s3"] {
         let token = cluster.token(&["auth", "join-token", "create", "--as-server"]);
@@ -202,7 +202,7 @@ fn a_push_survives_its_server_and_any_other_one_goes_on() {
 }
 
 #[test]
-fn the_systems_sshd_passes_users_on_by_their_keys() {
+fn the_system_sshd_forwards_users_by_their_keys() {
     require::root();
     require::program("sshd");
     let mut cluster = cluster("");

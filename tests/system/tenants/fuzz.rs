@@ -166,7 +166,7 @@ fn fuzz(seed: u64, mut continues: impl FnMut(usize) -> bool) {
 }
 
 #[test]
-fn mutated_specs_harm_nobody() {
+fn mutated_specs_do_not_affect_other_tenants() {
     fuzz(1, |requests| requests < 40);
 }
 
@@ -174,7 +174,7 @@ mod platforms {
     use super::*;
 
     #[test]
-    fn ten_minutes_of_fresh_mutations_harm_nobody() {
+    fn ten_minutes_of_fresh_mutations_do_not_affect_other_tenants() {
         let mut start = None;
         let seed = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
         fuzz(seed, |_| start.get_or_insert_with(Instant::now).elapsed() < Duration::from_secs(600));

@@ -52,7 +52,7 @@ fn join(cluster: &mut SecureCluster, node: &str, address: std::net::SocketAddr) 
 }
 
 #[test]
-fn a_service_runs_only_where_the_time_is_good() {
+fn a_service_runs_only_on_nodes_with_an_accurate_clock() {
     require::program("chronyd");
     let mut cluster = SecureCluster::start();
     let (first, faults) = rough_server();
@@ -106,7 +106,7 @@ fn a_service_runs_only_where_the_time_is_good() {
 }
 
 #[test]
-fn logs_and_deadlines_say_what_the_clocks_leave_open() {
+fn logs_and_deadlines_report_clock_uncertainty() {
     require::program("chronyd");
     let mut cluster = SecureCluster::start();
     let (server, _) = rough_server();

@@ -33,7 +33,7 @@ fn beside<'a>(command: &'a mut Command, chrony: &Chrony) -> &'a mut Command {
 }
 
 #[test]
-fn the_agent_reads_an_old_receiver_and_tells_its_troubles() {
+fn the_agent_reads_an_old_receiver_and_reports_its_conditions() {
     require::program("chronyd");
     let mut environment = TestEnvironment::new();
     let receiver = OldReceiver::start();

@@ -63,7 +63,7 @@ mod platforms {
     use super::*;
 
     #[test]
-    fn a_database_keeps_its_writes_through_mistakes_and_gray_failures() {
+    fn a_database_keeps_its_writes_through_operator_errors_and_gray_failures() {
         run([
             Operation::RenameVolume,
             Operation::RestoreAfterMove,

@@ -106,7 +106,7 @@ mod platforms {
     }
 
     #[test]
-    fn machines_join_again_with_their_volumes_after_a_restore_without_secrets() {
+    fn machines_rejoin_with_their_volumes_after_a_restore_without_secrets() {
         let network = Network::new();
         let vps = install_vps(&network);
         let other = public_machine(&network, "other", "203.0.113.2");

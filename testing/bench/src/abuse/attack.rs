@@ -1,6 +1,6 @@
 use serde_json::{Value, json};
 
-use super::customer::heartbeat;
+use super::legitimate::heartbeat;
 use crate::random::Random;
 use crate::server_group::authorization;
 

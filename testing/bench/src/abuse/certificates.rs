@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use super::AT_ONCE;
-use super::customer::{RequestStats, repeat};
+use super::legitimate::{RequestStats, repeat};
 use crate::random::Random;
 use crate::secured::Secured;
 use crate::{Common, Failure};

@@ -3,8 +3,8 @@
 mod attack;
 mod attacker;
 mod certificates;
-mod crowds;
-mod customer;
+mod connection_flood;
+mod legitimate;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,8 +16,8 @@ use tokio::task::JoinSet;
 
 use self::attacker::Outcome;
 use self::certificates::Certificates;
-use self::crowds::Crowds;
-use self::customer::{Customers, RequestStats};
+use self::connection_flood::Crowds;
+use self::legitimate::{Customers, RequestStats};
 use crate::machine::Machine;
 use crate::random::Random;
 use crate::server_group::ServerGroup;
@@ -90,7 +90,7 @@ pub(crate) async fn measure(common: &Common, requests: usize, seed: u64) -> Resu
     let crashes = group.ended();
     drop(group);
     let certificates = certificates::measure(common, requests / 10, &mut random).await?;
-    let crowds = crowds::measure(common).await?;
+    let crowds = connection_flood::measure(common).await?;
 
     let mut outcomes: BTreeMap<String, usize> = BTreeMap::new();
     for (outcome, count) in families.values().flatten() {

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use super::usage::{Usage, UsageRate};
 use crate::dev_cluster::{DevCluster, binary};
-use crate::figure::median;
+use crate::statistics::median;
 use crate::machine::Machine;
 use crate::{Common, Failure};
 

@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::client::Client;
 use super::process::ServerProcess;
 use super::sample_path::contents;
-use crate::figure::median;
+use crate::statistics::median;
 use crate::machine::Machine;
 use crate::{Common, Failure};
 

@@ -10,7 +10,7 @@ use serde::Serialize;
 use super::microvm::{Guests, sleeping_guest};
 use super::node::{CONTAINER, Node, Workload, wait_for, workspace};
 use crate::dev_cluster::kill;
-use crate::figure::TimeStatistics;
+use crate::statistics::TimeStatistics;
 use crate::machine::Machine;
 use crate::{Common, Failure};
 

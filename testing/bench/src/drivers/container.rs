@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::node::{CONTAINER, Node, ReplicaFiles, Workload, median_ms, now, wait_for, workspace};
 use super::podman::Podman;
 use crate::dev_cluster::kill;
-use crate::figure::TimeStatistics;
+use crate::statistics::TimeStatistics;
 use crate::machine::Machine;
 use crate::{Common, Failure};
 

@@ -13,7 +13,7 @@ use serde::Serialize;
 use self::fleet::Fleet;
 pub(crate) use self::program::serve;
 use crate::dev_cluster::binary;
-use crate::figure::Times;
+use crate::statistics::Times;
 use crate::random::Random;
 use crate::{Common, Failure};
 

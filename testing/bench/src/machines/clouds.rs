@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use super::succeed;
 use crate::dev_cluster::binary;
-use crate::figure::TimeStatistics;
+use crate::statistics::TimeStatistics;
 use crate::{Common, Failure};
 
 const ROUNDS: usize = 3;

@@ -16,7 +16,7 @@ use serde::Serialize;
 use self::clouds::CloudFigures;
 use self::seeds::Throughput;
 use crate::dev_cluster::binary;
-use crate::figure::TimeStatistics;
+use crate::statistics::TimeStatistics;
 use crate::machine::Machine;
 use crate::secured::Secured;
 use crate::{Common, Failure};

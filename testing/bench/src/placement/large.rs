@@ -8,7 +8,7 @@ use super::checker::Violations;
 use super::mix;
 use super::sizes::Sizes;
 use super::timed_engine::{TimedEngine, Timings};
-use crate::figure::TimeStatistics;
+use crate::statistics::TimeStatistics;
 use crate::machine::Machine;
 use crate::random::Random;
 
@@ -216,7 +216,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_small_one_says_all_that_it_must() {
+    fn a_small_run_reports_all_fields() {
         let sizes = Sizes { nodes: 60, replicas: 900, services: None, seed: 3 };
         let large = Large::measure(&sizes, 2, 4).unwrap();
         let value = serde_json::to_value(&large).unwrap();

@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_fleet_has_room_for_all() {
+    fn the_fleet_has_capacity_for_all_replicas() {
         let fleet = fleet(&Sizes { nodes: 90, replicas: 2_000, services: None, seed: 1 });
         assert_eq!((fleet.hosts.len(), fleet.wanted()), (90, 2_000));
         let demands = fleet.services.values().flatten();

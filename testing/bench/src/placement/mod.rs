@@ -7,9 +7,9 @@ mod memory;
 mod mix;
 mod run;
 mod shape;
-mod shape_figure;
+mod shape_report;
 mod sizes;
-mod talk;
+mod locality;
 mod timed_engine;
 
 use clap::Args;
@@ -18,9 +18,9 @@ use clap::builder::RangedU64ValueParser;
 use crate::Failure;
 use large::Large;
 use shape::Shape;
-use shape_figure::ShapeFigure;
+use shape_report::ShapeFigure;
 use sizes::Sizes;
-pub(crate) use talk::{TalkArguments, measure_talk};
+pub(crate) use locality::{TalkArguments, measure_talk};
 
 /// The workload to place.
 #[derive(Debug, Clone, Args)]

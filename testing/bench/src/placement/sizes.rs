@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_alike_and_none_is_lost() {
+    fn parts_are_even_and_sum_to_the_total() {
         assert_eq!(split(2_500, 1_000, None), [834, 833, 833]);
         assert_eq!(split(2_500, 1_000, Some(2)), [1_250, 1_250]);
         assert_eq!(split(2, 1_000, Some(5)), [1, 1]);

@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use self::large::LargePush;
 use self::user::GitUser;
-use crate::figure::TimeStatistics;
+use crate::statistics::TimeStatistics;
 use crate::machine::Machine;
 use crate::secured::Secured;
 use crate::server_group::reserve_addresses;

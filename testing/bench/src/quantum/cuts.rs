@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn says_what_is_wrong_with_a_file() {
+    fn reports_errors_in_a_graph_file() {
         let error = |text| CutGraph::parse(text).unwrap_err().to_string();
         assert_eq!(error("2 1\n1 3 1\n"), "line 2 must have two vertices from 1 to 2 and a whole weight");
         assert_eq!(error("2 2\n1 2 1\n"), "the first line announces 2 edges, but 1 follow");

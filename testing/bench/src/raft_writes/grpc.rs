@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_put_is_framed_as_protobuf_and_grpc_have_it() {
+    fn a_put_uses_protobuf_and_grpc_framing() {
         let frame = message("7/1");
         assert_eq!(frame.len(), 5 + 2 + 3 + 3 + VALUE);
         assert_eq!(&frame[..10], [0, 0, 0, 1, 8, 0x0a, 3, b'7', b'/', b'1']);

@@ -291,7 +291,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_goal_needs_both_figures_and_overload_is_weighted_by_nodes() {
+    fn the_goal_needs_both_metrics_and_overload_is_weighted_by_nodes() {
         let totals = |nodes, overloaded_percent| Totals { nodes, overloaded_percent, moved_percent: 0.0 };
         let run = |(nodes, overloaded)| RuleTotals::from([(OURS, totals(nodes, overloaded)), (PEER, totals(100, 1.0))]);
         let results = PairResults::new("all", [(90, 1.0), (91, 0.0), (19, 2.0), (0, f64::NAN)].map(run).into());

@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn costs_as_the_challenge_has_it() {
+    fn costs_match_the_challenge_definition() {
         // Load costs: 10 × (7 − 4) and 2 × (10 − 9). Balance costs: 5 × (2 × 3 − 0) and 5 × (2 × 8 − 8).
         assert_eq!(evaluation(&[0, 1, 0]).cost, 30 + 2 + 30 + 40);
         // Service 1 has moved. Balance costs: 5 × (2 × 7 − 4) and 5 × (2 × 4 − 4). Move costs: 1 × 7, 10 × 1, 100 × 3.
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn finds_what_is_broken() {
+    fn detects_constraint_violations() {
         assert_eq!(evaluation(&[0, 1, 0]).violations, Vec::<String>::new());
         let text = evaluation(&[1, 1, 0]).violations.join("; ");
         assert_eq!(

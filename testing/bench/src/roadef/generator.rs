@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn generates_the_same_every_time() {
+    fn generation_is_deterministic() {
         assert_eq!(format!("{:?}", enlarged(4, 2)), format!("{:?}", enlarged(4, 2)));
     }
 

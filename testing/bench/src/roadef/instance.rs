@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn says_what_is_wrong_and_where() {
+    fn reports_errors_with_their_location() {
         let wrong = |text: &str| Instance::parse(text).unwrap_err();
         assert_eq!(wrong(""), "it ends after line 0; the number of resources is missing");
         assert_eq!(wrong("1\n2 10"), "line 2: whether resource 0 is transient is 2; it must be from 0 to 1");

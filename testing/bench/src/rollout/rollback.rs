@@ -4,7 +4,7 @@ use icefield_api::{EventKind, RolloutState, Status};
 use icefield_spec::{Millis, Timestamp};
 
 use crate::dev_cluster::{DevCluster, all_healthy};
-use crate::figure::Times;
+use crate::statistics::Times;
 use crate::{Common, Failure};
 
 /// The longest time that a step of the rollout may take, in milliseconds.

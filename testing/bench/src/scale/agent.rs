@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::fleet::SimulatedFleet;
-use super::line::{Line, address_of};
+use super::connection::{Line, address_of};
 use crate::random::Random;
 
 /// A simulated agent. On one connection it sends heartbeats at the real agent's pace, reports its certificate, waits for plans and

@@ -4,10 +4,10 @@ use icefield_spec::Spec;
 use serde::Serialize;
 use serde_json::json;
 
-use super::crowd::CrowdOrder;
+use super::agent_processes::CrowdOrder;
 use super::{CALM, ScaleRun, allow_connections, apply, spec};
 use crate::machine::Machine;
-use crate::{Common, Failure, bridge};
+use crate::{Common, Failure, kubernetes_scheduler};
 
 /// The size of the fleet, and the number of turns.
 #[derive(Debug, Clone, Copy, clap::Args)]
@@ -51,7 +51,7 @@ pub(crate) async fn measure(common: &Common, arguments: KubernetesArguments) -> 
         drop(run);
         let pods = as_containers(declared.clone())?.resolve();
         // Its client blocks, which a thread of the runtime may not.
-        let schedule = move || bridge::schedule(&pods, None, qps).map_err(|failure| failure.to_string());
+        let schedule = move || kubernetes_scheduler::schedule(&pods, None, qps).map_err(|failure| failure.to_string());
         figures.kubernetes.push(std::thread::spawn(schedule).join().map_err(|_| "it has panicked")??.seconds);
     }
     Ok(figures)

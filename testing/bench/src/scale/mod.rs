@@ -1,10 +1,10 @@
 //! Three servers with a large fleet of simulated agents.
 
 mod agent;
-mod crowd;
+mod agent_processes;
 mod fleet;
 pub(crate) mod kubernetes;
-mod line;
+mod connection;
 pub(crate) mod observe;
 mod servers;
 
@@ -20,7 +20,7 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use self::crowd::{AgentProcesses, CrowdOrder};
+use self::agent_processes::{AgentProcesses, CrowdOrder};
 use self::fleet::FleetCounts;
 use self::servers::SecureGroup;
 use crate::machine::Machine;
@@ -108,7 +108,7 @@ pub(crate) async fn measure(common: &Common, arguments: ScaleArguments) -> Resul
     let ScaleArguments { nodes, replicas, seconds, as_agents } = arguments;
     allow_connections()?;
     if as_agents {
-        return crowd::serve().await.map(|()| None);
+        return agent_processes::serve().await.map(|()| None);
     }
     let mut run = ScaleRun::start(common, nodes).await?;
     let client = run.servers.client.clone().retry_for(WAIT_TIMEOUT);

@@ -53,7 +53,7 @@ pub(crate) struct TimeFigures {
     /// The frames in a guest whose clock counts instructions, and in one with this machine's clock.
     gates: Option<Value>,
     gates_by_host_clock: Option<Value>,
-    synthesis: Option<crate::figure::TimeStatistics>,
+    synthesis: Option<crate::statistics::TimeStatistics>,
     tsnkit: Option<schedules::PeerResults>,
     machine: Machine,
 }

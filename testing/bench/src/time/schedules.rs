@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::TimeArguments;
 use crate::Failure;
-use crate::figure::TimeStatistics;
+use crate::statistics::TimeStatistics;
 
 /// A network with links of 1 Gbit/s, as tsnkit describes it.
 #[derive(Debug, Default, Deserialize)]

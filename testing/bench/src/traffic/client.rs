@@ -4,7 +4,7 @@ use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use super::stand::{CLIENT, Stand};
+use super::testbed::{CLIENT, Stand};
 use crate::Failure;
 
 /// Runs h2load, and returns the number of its requests. None may fail.

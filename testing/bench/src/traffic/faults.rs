@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
 
 use super::client::Visitor;
-use super::stand::kilobyte;
+use super::testbed::kilobyte;
 use crate::dev_cluster::{DevCluster, all_healthy, kill};
 use crate::{Common, Failure};
 

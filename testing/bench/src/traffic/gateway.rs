@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::client::h2load;
 use super::quantile;
-use super::stand::{CLIENT, SERVICE, SERVICE_PORT, Stand, cpu_seconds, haproxy, nginx};
+use super::testbed::{CLIENT, SERVICE, SERVICE_PORT, Stand, cpu_seconds, haproxy, nginx};
 use crate::{Common, Failure};
 
 /// The results of all proxies for one kind of load.

@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use super::client::{Visitor, h2load};
 use super::quantile;
-use super::stand::{CLIENT, SERVICE, SERVICE_PORT, Stand, cpu_seconds, haproxy, memory_mib};
+use super::testbed::{CLIENT, SERVICE, SERVICE_PORT, Stand, cpu_seconds, haproxy, memory_mib};
 use crate::{Common, Failure};
 
 /// The address that stands for the service.

@@ -4,7 +4,7 @@ mod client;
 mod faults;
 mod gateway;
 mod mesh;
-mod stand;
+mod testbed;
 
 use std::time::Duration;
 

@@ -11,7 +11,7 @@ fn drive(id: &str, is_root: bool) -> Request {
 }
 
 #[test]
-fn wrong_requests_are_refused_with_a_reason() {
+fn invalid_requests_are_rejected_with_a_reason() {
     for (request, fault) in [
         (put("/disks", "{}"), "unknown request"),
         (put("/drives", "{}"), "unknown request"),

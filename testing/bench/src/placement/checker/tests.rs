@@ -122,12 +122,12 @@ fn nowhere(replica: &str) -> Unplaced {
 }
 
 #[test]
-fn what_is_right_is_not_reported() {
+fn a_valid_placement_has_no_violations() {
     assert_eq!(after(|_| {}), [""; 0]);
 }
 
 #[test]
-fn what_is_placed_and_what_is_wanted() {
+fn placed_replicas_match_desired_replicas() {
     assert_eq!(after(|scenario| scenario.put("a/2", "n2")), ["a/2 is placed but not wanted"]);
     assert_eq!(after(|scenario| scenario.put("b/0", "n2")), ["b/0 is placed but not wanted"]);
     assert_eq!(after(|scenario| scenario.put("a/1", "n5")), ["a/1 is on n5, which does not exist"]);
@@ -179,7 +179,7 @@ fn schedulability() {
 }
 
 #[test]
-fn labels_and_taints_and_ties() {
+fn labels_taints_and_pins() {
     let require =
         |scenario: &mut Scenario| drop(scenario.a().rules.require.insert("zone".into(), Condition::one_of(["x"])));
     assert_eq!(after(require), ["a/1 on n3: the node's zone is not as required"]);
@@ -284,7 +284,7 @@ fn skew_of_a_spread() {
 }
 
 #[test]
-fn fewest_domains_of_a_spread() {
+fn min_domains_of_a_spread() {
     let with = |least| {
         after(|scenario| scenario.a().rules.spread = vec![Spread { min_domains: least, ..Spread::over("zone") }])
     };

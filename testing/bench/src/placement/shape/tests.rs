@@ -1,12 +1,12 @@
 use clap::ValueEnum;
 
-use super::super::shape_figure::ShapeFigure;
+use super::super::shape_report::ShapeFigure;
 use super::*;
 
 const SIZES: Sizes = Sizes { nodes: 40, replicas: 1_200, services: Some(12), seed: 1 };
 
 #[test]
-fn every_shape_accounts_for_every_replica_and_says_what_it_must() {
+fn every_shape_accounts_for_every_replica_and_reports_all_fields() {
     for shape in Shape::value_variants() {
         let run = shape.run(&SIZES);
         assert!(run.unplaced <= run.replicas, "{run:?}");
@@ -21,7 +21,7 @@ fn every_shape_accounts_for_every_replica_and_says_what_it_must() {
 }
 
 #[test]
-fn the_figure_is_the_median_and_every_run_counts_for_soundness() {
+fn the_report_uses_the_median_and_validates_every_run() {
     let run = |millis, violations| {
         let mut run = Shape::Basic.run(&SIZES);
         run.took = std::time::Duration::from_millis(millis);
@@ -45,7 +45,7 @@ fn the_figure_is_the_median_and_every_run_counts_for_soundness() {
 }
 
 #[test]
-fn every_shape_is_placed_whole_and_rightly_as_far_as_it_can_be() {
+fn every_shape_places_all_schedulable_replicas_without_violations() {
     for shape in Shape::value_variants() {
         let run = shape.run(&SIZES);
         assert!(run.sound(), "{run:?}");

@@ -8,7 +8,7 @@ use super::{SLEEPERS, foreground};
 use crate::common::{DevCluster, TestEnvironment, WAIT_TIMEOUT};
 
 #[test]
-fn every_way_to_end_it_leaves_no_process() {
+fn no_shutdown_method_leaks_processes() {
     for signal in ["-INT", "-TERM", "-HUP"] {
         let environment = TestEnvironment::new();
         let file = environment.write("icefield.star", SLEEPERS);
@@ -20,7 +20,7 @@ fn every_way_to_end_it_leaves_no_process() {
 }
 
 #[test]
-fn no_program_gets_a_file_that_the_starter_left_open() {
+fn inherited_file_descriptors_do_not_leak_to_child_processes() {
     let environment = TestEnvironment::new();
     // A check that got the file would fail.
     let health = "health = command([\"sh\", \"-c\", \"! test -e /proc/self/fd/7\"]), replicas = var(";
@@ -45,7 +45,7 @@ fn no_program_gets_a_file_that_the_starter_left_open() {
 }
 
 #[test]
-fn it_ends_whole_when_nobody_reads_what_it_says() {
+fn shutdown_completes_when_stdout_is_closed() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", SLEEPERS);
     let (mut child, cluster) = foreground(&environment, &file, Stdio::piped());

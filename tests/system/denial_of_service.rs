@@ -22,7 +22,7 @@ service("web", run = exec(["sleep", "1000"]), cpu = "10m", memory = "16MiB")
 
 /// Sends hundreds of broken handshakes and invalid certificates.
 #[test]
-fn bad_handshakes_harm_nobody() {
+fn bad_handshakes_do_not_affect_other_clients() {
     let mut cluster = SecureCluster::start();
     let url = cluster.url("s1");
     let address = url.strip_prefix("https://").unwrap().to_owned();
@@ -82,7 +82,7 @@ fn bad_handshakes_harm_nobody() {
 
 /// An HTTP/2 client decides how much of a response it accepts. This one accepts nothing.
 #[test]
-fn answers_that_nobody_takes_keep_nobody_waiting() {
+fn unread_responses_do_not_block_other_clients() {
     let mut cluster = SecureCluster::start();
     let file = cluster.environment.write("icefield.star", FILE);
     cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes", "--no-wait"]);
@@ -113,7 +113,7 @@ fn answers_that_nobody_takes_keep_nobody_waiting() {
 
 /// Sends specs that are small as text, but would need all memory when they are processed.
 #[test]
-fn specs_that_would_take_all_memory() {
+fn specs_that_would_exhaust_memory() {
     let mut cluster = SecureCluster::start();
     let deployer = cluster.token(&["auth", "token", "create", "sam", "--role", "deployer"]);
     let bundle = IdentityDirectory::new(cluster.data("s1")).load().unwrap().unwrap().bundle;

@@ -102,7 +102,7 @@ fn on_icefield() -> Observations {
 }
 
 #[test]
-fn programs_answer_alike() {
+fn workloads_behave_the_same_on_both_platforms() {
     require::root();
     require::programs(&["containerd", "kubelet", "iptables", "nix"]);
     let coredns = require::program("coredns");

@@ -66,7 +66,7 @@ fn a_build_gets_no_secret_variables() {
 }
 
 #[test]
-fn an_evaluation_ends_with_its_command() {
+fn an_evaluation_is_killed_when_its_command_exits() {
     let environment = shop();
     let endless = "let all = builtins.genList (n: n) 100000; sum = f: builtins.foldl' (a: _: f a) 0 all; in";
     environment.write("shop/web.nix", &format!("{endless} builtins.trace \"begun\" (sum (_: sum (_: sum (a: a))))"));

@@ -43,7 +43,7 @@ fn apply(environment: &TestEnvironment, file: &Path) -> Outcome {
 }
 
 #[test]
-fn a_service_is_restarted_a_replica_at_a_time_and_one_replica_at_once() {
+fn restart_is_rolling_for_a_service_and_immediate_for_a_replica() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", &shop(3, "info"));
     let cluster = DevCluster::start(&environment, &file, None);
@@ -88,7 +88,7 @@ fn a_service_is_restarted_a_replica_at_a_time_and_one_replica_at_once() {
 }
 
 #[test]
-fn a_service_stays_scaled_until_the_files_own_number_changes() {
+fn manual_scaling_persists_until_the_declared_count_changes() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", &shop(2, "info"));
     let cluster = DevCluster::start(&environment, &file, None);
@@ -128,7 +128,7 @@ fn a_service_stays_scaled_until_the_files_own_number_changes() {
 }
 
 #[test]
-fn a_plan_shows_old_and_new_values_and_a_past_version_comes_back() {
+fn plan_shows_a_diff_and_an_old_version_can_be_restored() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", &shop(2, "info"));
     let cluster = DevCluster::start(&environment, &file, None);
@@ -166,7 +166,7 @@ fn a_plan_shows_old_and_new_values_and_a_past_version_comes_back() {
 }
 
 #[test]
-fn an_agent_that_was_away_restarts_what_it_was_asked_to() {
+fn an_agent_performs_restarts_requested_while_it_was_down() {
     let mut cluster = SecureCluster::start();
     cluster.join(&["n1"]);
     let file = "cluster(\"test\", lease = \"60s\")\nnode(\"n1\", cpu = 2, memory = \"1GiB\")\n\

@@ -70,7 +70,7 @@ fn a_node_with_a_full_disk_gets_no_new_replicas_until_there_is_space() {
 }
 
 #[test]
-fn a_silent_server_and_one_with_a_full_disk_are_named() {
+fn unreachable_servers_and_full_server_disks_are_reported() {
     let mut cluster = SecureCluster::start();
     let disk = SmallDisk::mount(&cluster.data("s2"), "128m");
     for server in ["s2", "s3"] {

@@ -36,7 +36,7 @@ fn running(marker: &str) -> usize {
 }
 
 #[test]
-fn a_command_runs_beside_a_replica() {
+fn exec_runs_a_command_in_a_replica() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", FILE);
     let cluster = DevCluster::start(&environment, &file, None);
@@ -70,12 +70,12 @@ fn a_command_runs_beside_a_replica() {
     ignoring.args(["exec", "-i", "web/0", "--", "true"]).stdin(File::open("/dev/zero").unwrap());
     assert_eq!(ignoring.output().unwrap().status.code(), Some(0));
 
-    everything_ends_with_the_client_and_with_the_replica(&environment);
-    a_terminal_is_passed_on_and_restored(&environment);
+    sessions_close_when_the_client_or_the_replica_exits(&environment);
+    a_tty_is_forwarded_and_restored(&environment);
     cluster.stop();
 }
 
-fn everything_ends_with_the_client_and_with_the_replica(environment: &TestEnvironment) {
+fn sessions_close_when_the_client_or_the_replica_exits(environment: &TestEnvironment) {
     let script = "setsid sleep 1000.17 & sleep 1000.17";
     let start = || -> Child {
         let mut command = environment.command();
@@ -108,7 +108,7 @@ fn terminal() -> (File, OwnedFd) {
     (own.into(), other)
 }
 
-fn a_terminal_is_passed_on_and_restored(environment: &TestEnvironment) {
+fn a_tty_is_forwarded_and_restored(environment: &TestEnvironment) {
     let (mut user, program) = terminal();
     let resize = |columns| {
         tcsetwinsize(&program, Winsize { ws_col: columns, ws_row: 50, ws_xpixel: 0, ws_ypixel: 0 }).unwrap();
@@ -157,7 +157,7 @@ fn a_terminal_is_passed_on_and_restored(environment: &TestEnvironment) {
 }
 
 #[test]
-fn files_and_connections_reach_replicas() {
+fn cp_and_port_forward_reach_replicas() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", FILE);
     let cluster = DevCluster::start(&environment, &file, None);
@@ -193,7 +193,7 @@ fn files_and_connections_reach_replicas() {
 }
 
 #[test]
-fn only_who_may_deploy_there_reaches_in_and_all_of_it_is_written_down() {
+fn sessions_require_deploy_permission_and_are_audited() {
     const SERVICES: &str = r#"
 cluster("prod")
 node("n1", cpu = 4, memory = "2GiB")

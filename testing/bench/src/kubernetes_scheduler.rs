@@ -16,7 +16,7 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use crate::dev_cluster::binary;
-use crate::figure::TimeStatistics;
+use crate::statistics::TimeStatistics;
 use crate::placement::checker;
 use crate::{Common, Failure};
 

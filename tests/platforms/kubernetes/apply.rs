@@ -13,7 +13,7 @@ const NODES: [(&str, &str, &str); 4] =
     [("f1", "a", "front"), ("f2", "b", "front"), ("b1", "a", "back"), ("b2", "b", "back")];
 
 #[test]
-fn the_shop_runs_is_updated_and_goes_back() {
+fn the_shop_is_deployed_updated_and_rolled_back() {
     let mut lab = KubernetesLab::start(&NODES);
     let apply = format!("apply --yes {}", example("shop").display());
     assert_has(&lab.expect(1, &apply), &["shop/store-password", "set ICEFIELD_SECRET_STORE_PASSWORD"]);
@@ -148,7 +148,7 @@ fn only_our_own_objects_are_changed_and_pruned() {
 }
 
 #[test]
-fn kustomize_and_the_server_take_every_kind_of_object() {
+fn kustomize_and_the_api_server_accept_every_object_kind() {
     let lab = KubernetesLab::start(&NODES);
     lab.environment.write("icefield.star", include_str!("../../../addons/platforms/tests/everything.star"));
     lab.environment.write("app/run", "");

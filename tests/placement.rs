@@ -30,7 +30,7 @@ service("sleeper",
 "#;
 
 #[test]
-fn a_daemon_follows_the_nodes_and_a_volume_stays_on_its_own() {
+fn a_daemon_runs_on_every_node_and_a_volume_stays_pinned() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", STORES);
     let data = environment.path("data");
@@ -61,7 +61,7 @@ fn a_daemon_follows_the_nodes_and_a_volume_stays_on_its_own() {
 }
 
 #[test]
-fn rebalancing_spreads_what_a_new_node_could_take() {
+fn rebalancing_moves_replicas_to_a_new_node() {
     let environment = TestEnvironment::new();
     let file = environment.write("icefield.star", SLEEPERS);
     let cluster = DevCluster::start(&environment, &file, None);

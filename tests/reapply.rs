@@ -12,7 +12,7 @@ fn apply(environment: &TestEnvironment, file: &Path) -> Outcome {
 const NODE: &str = "cluster(\"test\")\nnode(\"a\", cpu = 4, memory = \"4GiB\")\n";
 
 #[test]
-fn what_has_failed_is_never_as_declared_until_it_does_well() {
+fn a_failed_service_is_not_up_to_date_until_it_is_healthy() {
     let environment = TestEnvironment::new();
     let first = environment.write("watched.star", NODE);
     let _cluster = DevCluster::start(&environment, &first, None);
@@ -48,7 +48,7 @@ fn what_has_failed_is_never_as_declared_until_it_does_well() {
 }
 
 #[test]
-fn what_was_undone_is_not_as_declared() {
+fn a_rolled_back_service_is_not_up_to_date() {
     let environment = TestEnvironment::new();
     let version = |version: u32| {
         let update = "update = rolling(healthy_for = \"200ms\")";

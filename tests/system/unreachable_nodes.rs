@@ -51,7 +51,7 @@ fn until_it_is(cluster: &SecureCluster, state: &str) {
 }
 
 #[test]
-fn replicas_outlast_an_agent_that_is_upgraded() {
+fn replicas_survive_an_agent_upgrade() {
     let mut cluster = cluster();
     let before = ["db", "log", "web"].map(|service| replicas(&cluster, service));
     cluster.terminate("n1");
@@ -66,7 +66,7 @@ fn replicas_outlast_an_agent_that_is_upgraded() {
 }
 
 #[test]
-fn what_is_tied_to_a_lost_node_is_taken_back_as_it_is() {
+fn replicas_pinned_to_a_lost_node_are_readopted() {
     let mut cluster = cluster();
     let tied = |cluster: &SecureCluster| ["db", "log"].map(|service| replicas(cluster, service));
     let before = tied(&cluster);
@@ -86,7 +86,7 @@ fn what_is_tied_to_a_lost_node_is_taken_back_as_it_is() {
 }
 
 #[test]
-fn a_machine_that_shuts_down_is_not_waited_for() {
+fn a_clean_shutdown_fails_over_immediately() {
     let mut cluster = cluster();
     cluster.terminate("n1");
     until_it_is(&cluster, "suspect");

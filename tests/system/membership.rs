@@ -49,7 +49,7 @@ fn deploy(cluster: &SecureCluster, number: usize) {
 }
 
 #[test]
-fn all_servers_are_replaced_one_by_one_and_nobody_loses_the_cluster() {
+fn all_servers_are_replaced_one_by_one_and_clients_stay_connected() {
     let mut cluster = SecureCluster::start();
     let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     // The node and the user know only the first server.
@@ -91,7 +91,7 @@ fn all_servers_are_replaced_one_by_one_and_nobody_loses_the_cluster() {
 }
 
 #[test]
-fn a_server_joins_though_the_leader_came_after_the_newest_snapshot() {
+fn a_server_joins_when_the_leader_is_not_in_the_latest_snapshot() {
     /// More notes than the 5,000 log entries after which a snapshot is made.
     const NOTES: usize = 5_200;
     let mut cluster = SecureCluster::start();
@@ -144,7 +144,7 @@ fn a_server_joins_at_the_address_of_the_only_server_that_the_snapshot_knows() {
 }
 
 #[test]
-fn a_leader_that_is_started_at_another_address_is_taken_back() {
+fn a_leader_restarted_at_a_new_address_rejoins() {
     let mut cluster = SecureCluster::start();
     join(&mut cluster, "s1", "s2", None);
     join(&mut cluster, "s1", "s3", None);

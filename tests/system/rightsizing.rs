@@ -52,7 +52,7 @@ fn web(status: &Value) -> (&Value, &Value) {
 }
 
 #[test]
-fn memory_grows_in_place_and_at_once_after_a_kill() {
+fn memory_grows_in_place_and_immediately_after_an_oom_kill() {
     require::program("python3");
     let environment = TestEnvironment::new();
     let cluster = start(&environment, r#"memory = auto(start = "200MiB", max = "1GiB")"#);
@@ -123,7 +123,7 @@ service("web", run = exec(["/usr/bin/python3", {program:?}]), replicas = 2, cpu 
 }
 
 #[test]
-fn a_pool_grows_for_replicas_and_empties_its_machines_before_it_ends_them() {
+fn a_pool_scales_up_for_replicas_and_drains_machines_before_terminating_them() {
     let mut cluster = SecureCluster::start();
     let text = r#"cluster("c")
 pool("web", count = 2, cpu = 1, memory = "1GiB")
@@ -165,7 +165,7 @@ service("app", run = exec(["sleep", "1000"]), replicas = 4, cpu = var("cpu"), up
 }
 
 #[test]
-fn errors_of_a_disk_become_a_risk_of_the_node() {
+fn disk_errors_raise_the_failure_risk_of_the_node() {
     let environment = TestEnvironment::new();
     let text = "cluster(\"c\")\nnode(\"n1\", cpu = 1, memory = \"1GiB\")\ntelemetry(interval = \"1s\")\n";
     let file = environment.write("icefield.star", &format!("{text}placement(risks = \"report\")"));
@@ -187,7 +187,7 @@ fn errors_of_a_disk_become_a_risk_of_the_node() {
 }
 
 #[test]
-fn mistakes_in_sizes_are_refused_by_check() {
+fn check_rejects_invalid_sizes() {
     let environment = TestEnvironment::new();
     for (call, arguments, expected) in [
         ("service", "cpu = auto(min = 2, max = 1)", "must be at least min (2)"),

@@ -22,7 +22,7 @@ fn measure(arguments: &[&str]) -> Value {
 
 /// Runs a smaller version of the figure `abuse`: attackers must not harm servers or real clients.
 #[test]
-fn strangers_harm_nobody() {
+fn malicious_clients_do_not_affect_legitimate_ones() {
     let figure = measure(&["abuse", "--requests", "1000", "--seed", "7"]);
     let missed = figure["missed"].as_array().unwrap();
     assert!(missed.iter().all(|goal| goal.as_str().unwrap().ends_with("memory_after_mib")), "{figure:#}");
@@ -34,7 +34,7 @@ fn strangers_harm_nobody() {
 
 /// Kills agents and cuts the power of machines while their nodes change from one system to another.
 #[test]
-fn whatever_is_killed_the_old_or_the_new_system_is_there_as_a_whole() {
+fn activation_is_atomic_under_kills_and_power_cuts() {
     require::program("nix");
     let figure = measure(&["activation-kill", "--kills", "12", "--seed", "7"]);
     assert_eq!(figure["broken"], Value::Array(Vec::new()), "{figure:#}");
@@ -66,7 +66,7 @@ mod platforms {
     use super::*;
 
     #[test]
-    fn a_cut_cable_is_told_from_a_stalled_agent() {
+    fn a_link_failure_is_distinguished_from_a_stalled_agent() {
         require::root();
         require::programs(&["ip", "nft"]);
         let figure = measure(&["failover", "--cuts", "3", "--stalls", "5"]);

@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::customer::{ClientTask, RequestStats, repeat};
+use super::legitimate::{ClientTask, RequestStats, repeat};
 use crate::secured::Secured;
 use crate::{Common, Failure};
 
