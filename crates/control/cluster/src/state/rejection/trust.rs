@@ -117,7 +117,7 @@ pub enum TrustRejection {
         limit: u64,
     },
     /// A join token would be valid for too short or too long.
-    #[error("invalid --valid: a join token's TTL must be between one second and seven days")]
+    #[error("invalid --ttl: a join token's TTL must be between one second and seven days")]
     JoinTokenValidity,
     /// The user has a token.
     #[error(
@@ -138,7 +138,7 @@ pub enum TrustRejection {
     #[error("the admin role is cluster-wide; omit the namespaces, or use the deployer role")]
     RestrictedAdmin,
     /// A user's token would have expired before it is created.
-    #[error("invalid --valid: the token would already be expired")]
+    #[error("invalid --ttl: the token would already be expired")]
     TokenExpired,
     /// Without this user nobody could administer the cluster.
     #[error("{0} is the only admin; create another one first (`icefield auth token create NAME --role admin`)")]
