@@ -170,7 +170,7 @@ service("web", replicas = 1, cpu = "10m", memory = "16MiB", uses = ["db"],
     );
     let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     cluster.agent("n1", &["s1"], &["--join", &token, "--dns", "127.77.0.1:0"]);
-    cluster.until_heard(&["n1"]);
+    cluster.wait_for_heartbeat(&["n1"]);
     cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes"]);
     let log = cluster.read_log("n1");
     let port = log.split_once("127.77.0.1:").and_then(|(_, rest)| rest.split_whitespace().next());

@@ -78,7 +78,7 @@ fn has_log(cluster: &SecureCluster, replica: &str, words: &[String]) -> bool {
 
 /// Returns the forms in which a value could be stored: plain, in hexadecimal, and in base64 at any position of a longer
 /// text.
-fn disguises(value: &str) -> Vec<Vec<u8>> {
+fn encodings(value: &str) -> Vec<Vec<u8>> {
     let hex: String = value.bytes().map(|byte| format!("{byte:02x}")).collect();
     let mut all = vec![value.as_bytes().to_vec(), hex.to_uppercase().into_bytes(), hex.into_bytes()];
     for shift in 0..3 {
@@ -104,16 +104,16 @@ fn base64(bytes: &[u8]) -> Vec<u8> {
 struct Search {
     needles: Vec<Vec<u8>>,
     found: Vec<String>,
-    looked_at: usize,
+    scanned: usize,
 }
 
 impl Search {
     fn new(values: &[&str]) -> Self {
-        Self { needles: values.iter().flat_map(|value| disguises(value)).collect(), found: Vec::new(), looked_at: 0 }
+        Self { needles: values.iter().flat_map(|value| encodings(value)).collect(), found: Vec::new(), scanned: 0 }
     }
 
     fn bytes(&mut self, place: &str, bytes: &[u8]) {
-        self.looked_at += 1;
+        self.scanned += 1;
         // Most bytes do not start any of the values, so this check makes the search fast.
         let mut begins = [false; 256];
         self.needles.iter().for_each(|needle| begins[usize::from(needle[0])] = true);
@@ -255,7 +255,7 @@ fn a_secret_reaches_its_node_and_is_nowhere_else() {
         assert!(outcome.stderr.contains("is a template that uses secret"), "nobody is asked for it: {outcome:#?}");
     }
     let searched = search(&cluster, &[FIRST, SECOND]);
-    assert!(searched.looked_at > 100, "{}", searched.looked_at);
+    assert!(searched.scanned > 100, "{}", searched.scanned);
     assert_eq!(searched.found, Vec::<String>::new());
     // Makes sure that the search finds a value that is really there.
     fs::write(cluster.environment.path("planted"), base64(format!("ab{FIRST}").as_bytes())).unwrap();

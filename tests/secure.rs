@@ -50,7 +50,7 @@ fn machines_join_and_user_roles_are_enforced() {
     cluster.agent("n1", &["s1"], &["--join", &token]);
     let any = cluster.token(&["auth", "join-token", "create"]);
     cluster.agent("n2", &["s1"], &["--join", &any]);
-    cluster.until_heard(&["n1", "n2"]);
+    cluster.wait_for_heartbeat(&["n1", "n2"]);
     cluster.agent("n3", &["s1"], &["--join", &any]);
     let log = cluster.ended("n3");
     assert!(log.contains("already used by node/n2"), "{log}");
@@ -244,7 +244,7 @@ fn servers_join_and_lose_access_when_removed() {
     }
     let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     cluster.agent("n1", &["s2"], &["--join", &token]);
-    cluster.until_heard(&["n1"]);
+    cluster.wait_for_heartbeat(&["n1"]);
     // A new join token for a node's name replaces the node's old identity.
     let old = cluster.environment.path("old");
     fs::create_dir(&old).unwrap();

@@ -85,7 +85,7 @@ impl Node {
         let token = self.cluster.token(&["auth", "join-token", "create", "--node", &self.name]);
         self.options = options.iter().chain(&["--join", token.as_str()]).map(|word| (*word).to_owned()).collect();
         self.start_agent();
-        self.cluster.until_heard(&[&self.name]);
+        self.cluster.wait_for_heartbeat(&[&self.name]);
     }
 
     pub(crate) fn start_agent(&mut self) {
@@ -197,7 +197,7 @@ impl Node {
     }
 
     /// Waits until the node has no replica, and no process, mount or cgroup of one.
-    pub(crate) fn await_nothing_left(&self) {
+    pub(crate) fn wait_for_cleanup(&self) {
         let started = Instant::now();
         loop {
             let left = [
@@ -225,7 +225,7 @@ pub(crate) struct Subject<'a> {
     /// The memory of a service, in MiB.
     pub(crate) memory: u32,
     /// True if the node learns how the program has ended. It does not from a guest with a system of its own.
-    pub(crate) reports_end: bool,
+    pub(crate) reports_exit: bool,
     /// True if the node ends a program that takes too much memory, and says so.
     pub(crate) has_limits: bool,
 }
@@ -263,9 +263,9 @@ pub(crate) fn conform(node: &mut Node, subject: &Subject<'_>) {
     node.apply(&["-D", "run=idle"]);
     let log = || node.cluster.environment.run(["logs", "web/0"]).stdout;
     wait_for("the program's own end", || log().contains("polite end"));
-    node.await_nothing_left();
+    node.wait_for_cleanup();
     node.apply(&["-D", "run=failing"]);
-    let crashed = node.says("crash", if subject.reports_end { "exited with status 3" } else { "exited with status 0" });
+    let crashed = node.says("crash", if subject.reports_exit { "exited with status 3" } else { "exited with status 0" });
     if subject.has_limits {
         require::root();
         node.says("hog", &format!("out of memory (limit {memory}MiB)"));
@@ -274,7 +274,7 @@ pub(crate) fn conform(node: &mut Node, subject: &Subject<'_>) {
     let later = node.until("crash", "it waits for its next start", |replica| replica["state"] == "failed");
     assert!(later["restarts"].as_u64() <= Some(2), "{crashed:#} {later:#}");
     node.apply(&["-D", "run=no"]);
-    node.await_nothing_left();
+    node.wait_for_cleanup();
 }
 
 fn exec_runs_in_the_replica(node: &Node) {

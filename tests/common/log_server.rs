@@ -9,7 +9,7 @@ use serde_json::Value;
 
 /// The behaviour of a [`LogServer`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Mood {
+pub(crate) enum SinkBehavior {
     /// It accepts everything.
     Kind,
     /// It refuses requests that contain this text, as a whole.
@@ -23,7 +23,7 @@ pub(crate) enum Mood {
 /// An HTTP server that keeps the requests that it has accepted.
 pub(crate) struct LogServer {
     pub(crate) address: SocketAddr,
-    mood: Arc<Mutex<Mood>>,
+    behavior: Arc<Mutex<SinkBehavior>>,
     accepted: Arc<Mutex<Vec<(String, Value)>>>,
 }
 
@@ -31,21 +31,21 @@ impl LogServer {
     pub(crate) fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let mood = Arc::new(Mutex::new(Mood::Kind));
+        let behavior = Arc::new(Mutex::new(SinkBehavior::Kind));
         let accepted = Arc::new(Mutex::new(Vec::new()));
-        let server = Self { address, mood: Arc::clone(&mood), accepted: Arc::clone(&accepted) };
+        let server = Self { address, behavior: Arc::clone(&behavior), accepted: Arc::clone(&accepted) };
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let mood = Arc::clone(&mood);
+                let behavior = Arc::clone(&behavior);
                 let accepted = Arc::clone(&accepted);
-                std::thread::spawn(move || serve(&stream, &mood, &accepted));
+                std::thread::spawn(move || serve(&stream, &behavior, &accepted));
             }
         });
         server
     }
 
-    pub(crate) fn set(&self, mood: Mood) {
-        *self.mood.lock() = mood;
+    pub(crate) fn set(&self, behavior: SinkBehavior) {
+        *self.behavior.lock() = behavior;
     }
 
     /// Returns the accepted requests: the head of each in small letters, and the body.
@@ -55,7 +55,7 @@ impl LogServer {
 }
 
 /// Answers the requests of a connection until it ends.
-fn serve(mut stream: &TcpStream, mood: &Mutex<Mood>, accepted: &Mutex<Vec<(String, Value)>>) -> Option<()> {
+fn serve(mut stream: &TcpStream, behavior: &Mutex<SinkBehavior>, accepted: &Mutex<Vec<(String, Value)>>) -> Option<()> {
     let mut reader = BufReader::new(stream);
     loop {
         let mut head = String::new();
@@ -69,17 +69,17 @@ fn serve(mut stream: &TcpStream, mood: &Mutex<Mood>, accepted: &Mutex<Vec<(Strin
         let mut body = vec![0; length];
         reader.read_exact(&mut body).ok()?;
         let text = String::from_utf8(body).unwrap();
-        let mood = *mood.lock();
-        let answer = match mood {
-            Mood::Refusing(word) if text.contains(word) => "400 Bad Request\r\nContent-Length: 9\r\n\r\nit is bad",
-            Mood::Kind | Mood::Refusing(_) | Mood::Endless => {
+        let behavior = *behavior.lock();
+        let answer = match behavior {
+            SinkBehavior::Refusing(word) if text.contains(word) => "400 Bad Request\r\nContent-Length: 9\r\n\r\nit is bad",
+            SinkBehavior::Kind | SinkBehavior::Refusing(_) | SinkBehavior::Endless => {
                 accepted.lock().push((head, serde_json::from_str(&text).unwrap()));
-                if mood == Mood::Endless { "200 OK\r\n\r\n" } else { "200 OK\r\nContent-Length: 2\r\n\r\n{}" }
+                if behavior == SinkBehavior::Endless { "200 OK\r\n\r\n" } else { "200 OK\r\nContent-Length: 2\r\n\r\n{}" }
             }
-            Mood::Busy => "503 Service Unavailable\r\nContent-Length: 4\r\n\r\nbusy",
+            SinkBehavior::Busy => "503 Service Unavailable\r\nContent-Length: 4\r\n\r\nbusy",
         };
         stream.write_all(format!("HTTP/1.1 {answer}").as_bytes()).ok()?;
-        if mood == Mood::Endless {
+        if behavior == SinkBehavior::Endless {
             loop {
                 stream.write_all(&[b' '; 1024]).ok()?;
             }

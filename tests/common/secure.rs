@@ -268,12 +268,12 @@ impl SecureCluster {
             let token = self.token(&["auth", "join-token", "create", "--node", node]);
             self.agent(node, &["s1"], &["--join", &token]);
         }
-        self.until_heard(nodes);
+        self.wait_for_heartbeat(nodes);
     }
 
     /// Waits for the first heartbeats of these nodes' agents. A node is listed as soon as it has a certificate, but its
     /// agent may not have saved the certificate yet.
-    pub(crate) fn until_heard(&self, nodes: &[&str]) {
+    pub(crate) fn wait_for_heartbeat(&self, nodes: &[&str]) {
         self.until("all agents were heard from", &["node", "list", "--json"], |answer| {
             let listed = answer["nodes"].as_array().into_iter().flatten();
             let heard = listed.filter(|node| node["state"] != "joining").filter_map(|node| node["name"].as_str());

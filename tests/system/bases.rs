@@ -60,7 +60,7 @@ impl Fleet {
             let token = fleet.cluster.token(&["auth", "join-token", "create", "--node", node]);
             fleet.agent(node, &["--join", &token]);
         }
-        fleet.cluster.until_heard(&NODES);
+        fleet.cluster.wait_for_heartbeat(&NODES);
         fleet
     }
 

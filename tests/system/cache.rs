@@ -12,12 +12,12 @@ use crate::common::TestEnvironment;
 use crate::common::secure::wait_for;
 
 /// A cache server in a process of its own.
-struct Serving {
+struct CacheServer {
     process: Child,
     address: String,
 }
 
-impl Serving {
+impl CacheServer {
     fn start(environment: &TestEnvironment, arguments: &[&str]) -> Self {
         let mut command = environment.command();
         command.args(["cache", "serve", "--listen", "127.0.0.1:0"]).args(arguments);
@@ -60,7 +60,7 @@ impl Serving {
     }
 }
 
-impl Drop for Serving {
+impl Drop for CacheServer {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
@@ -103,7 +103,7 @@ fn a_full_disk_is_reported_and_leaves_no_partial_upload() {
         "mount -t tmpfs -o size=40m tmpfs small && exec {} cache serve --listen 127.0.0.1:0 --dir small --tokens tokens",
         env!("CARGO_BIN_EXE_icefield")
     ));
-    let serving = Serving::spawn(command);
+    let serving = CacheServer::spawn(command);
     let upload = |number: u32, length: usize, how: &str| {
         // The name is not the file's hash either, but the server can only notice that at the end.
         let url = format!("nar/{number:0>52}.nar");
@@ -185,7 +185,7 @@ fn a_directory_is_filled_served_verified_and_cleaned_up() {
     assert_eq!((pushed["sent"].as_array().unwrap().len(), pushed["there"].as_u64()), (1, Some(0)));
     let again = environment.ok(["cache", "push", &path, "--to", "cache", "--store-root", root, "--key", "key"]);
     assert_eq!(again, "0 paths sent (0 B), 1 already present\n");
-    let serving = Serving::start(&environment, &["--dir", "cache"]);
+    let serving = CacheServer::start(&environment, &["--dir", "cache"]);
     let info =
         environment.json(["cache", "info", &path, "--from", &serving.url(), "--trusted-key", public.trim(), "--json"]);
     assert_eq!((info["path"].as_str(), info["trusted"].as_bool()), (Some(path.as_str()), Some(true)));
@@ -236,22 +236,22 @@ fn a_crash_during_an_upload_exposes_no_partial_data() {
     };
     let cache = environment.path("cache");
     for kept in [1, nar.len() / 2, nar.len() - 1] {
-        let serving = Serving::start(&environment, &["--dir", "cache", "--tokens", "tokens"]);
+        let serving = CacheServer::start(&environment, &["--dir", "cache", "--tokens", "tokens"]);
         let _open = serving.begin(&head(url, nar.len()), &nar[..kept]);
         wait_for("the server to begin writing", || files(&cache.join(".incoming")) >= 2);
         serving.kill();
         assert_eq!(files(&cache.join("nar")), 0);
-        let serving = Serving::start(&environment, &["--dir", "cache", "--tokens", "tokens"]);
+        let serving = CacheServer::start(&environment, &["--dir", "cache", "--tokens", "tokens"]);
         assert_eq!(files(&cache.join(".incoming")), 1, "what was left is swept");
         assert_eq!((serving.status(url), serving.status(&format!("{hash}.narinfo"))), (404, 404));
     }
     // A NAR that was uploaded completely survives a restart, and its narinfo can follow.
-    let serving = Serving::start(&environment, &["--dir", "cache", "--tokens", "tokens"]);
+    let serving = CacheServer::start(&environment, &["--dir", "cache", "--tokens", "tokens"]);
     let mut answer = [0; 12];
     serving.begin(&head(url, nar.len()), &nar).read_exact(&mut answer).unwrap();
     assert_eq!(&answer[9..], b"200");
     serving.kill();
-    let serving = Serving::start(&environment, &["--dir", "cache", "--tokens", "tokens"]);
+    let serving = CacheServer::start(&environment, &["--dir", "cache", "--tokens", "tokens"]);
     assert_eq!(serving.status(url), 404);
     let name = format!("{hash}.narinfo");
     serving.begin(&head(&name, narinfo.len()), narinfo.as_bytes()).read_exact(&mut answer).unwrap();

@@ -34,7 +34,7 @@ fn a_node_with_a_full_disk_gets_no_new_replicas_until_there_is_space() {
         let token = cluster.token(&["auth", "join-token", "create", "--node", node]);
         cluster.agent(node, &["s1"], &["--join", &token]);
     }
-    cluster.until_heard(&["n1", "n2", "n3"]);
+    cluster.wait_for_heartbeat(&["n1", "n2", "n3"]);
     let file = |services: &str| {
         let nodes = ["n1", "n2", "n3"].map(|node| format!("node(\"{node}\", cpu = 1, memory = \"1GiB\")\n"));
         let text = format!("cluster(\"shop\")\n{}{services}", nodes.concat());

@@ -240,7 +240,7 @@ fn settings_are_enforced_and_broken_containers_are_isolated() {
     assert_eq!(node.healthy("good")["pid"], good["pid"]);
     node.declare("");
     node.apply(&[]);
-    node.await_nothing_left();
+    node.wait_for_cleanup();
 }
 
 /// Is Podman, but is killed in the middle of its first `pull` and of its first `run`.
@@ -298,7 +298,7 @@ fn an_agent_that_is_not_root_runs_containers() {
     node.run_as_nobody();
     node.join(&[]);
     let run = format!("container(archive(\"image.tar\"), {COMMAND})");
-    conform(&mut node, &Subject { run: &run, memory: 32, reports_end: true, has_limits: false });
+    conform(&mut node, &Subject { run: &run, memory: 32, reports_exit: true, has_limits: false });
     assert!(node.cluster.read_log("n49").contains("this agent is not root"));
 }
 

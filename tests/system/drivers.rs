@@ -7,7 +7,7 @@ use crate::common::conformance::{COMMAND, Node, Subject, conform};
 
 fn conform_with(mut node: Node, run: &str) {
     node.join(&[]);
-    conform(&mut node, &Subject { run, memory: 32, reports_end: true, has_limits: true });
+    conform(&mut node, &Subject { run, memory: 32, reports_exit: true, has_limits: true });
 }
 
 #[test]
@@ -49,7 +49,7 @@ fn a_closure_in_a_container_conforms_and_stores_no_image() {
     node.cluster.environment.write("busybox.nix", BUSYBOX_PACKAGE);
     node.join(&[]);
     let run = format!("container(nix(nix_file(\"busybox.nix\"), {COMMAND}))");
-    conform(&mut node, &Subject { run: &run, memory: 32, reports_end: true, has_limits: true });
+    conform(&mut node, &Subject { run: &run, memory: 32, reports_exit: true, has_limits: true });
     let layers = std::fs::read_to_string(node.data().join("containers/podman/storage/overlay-layers/layers.json"));
     assert!(!layers.unwrap_or_default().contains("id"));
 }

@@ -34,7 +34,7 @@ fn agents_connect_to_the_leader_and_survive_a_stalled_one() {
         let token = cluster.token(&["auth", "join-token", "create", "--node", node]);
         cluster.agent(node, &["s1", "s2", "s3"], &["--join", &token]);
     }
-    cluster.until_heard(&nodes);
+    cluster.wait_for_heartbeat(&nodes);
     let addresses = ["s1", "s2", "s3"].map(|server| cluster.address(server));
     let all_talk_to = |wanted: &dyn Fn([bool; 3]) -> bool| {
         nodes.iter().all(|node| wanted(addresses.each_ref().map(|address| talks_to(&cluster, node, address))))
@@ -58,7 +58,7 @@ fn agents_connect_to_the_leader_and_survive_a_stalled_one() {
 }
 
 /// Opens a stream with the certificate of a node whose agent is dead. Returns the refusal of its first heartbeat after `exclude`.
-fn refusal_after(exclude: impl FnOnce(&SecureCluster)) -> String {
+fn rejection_after(exclude: impl FnOnce(&SecureCluster)) -> String {
     let mut cluster = SecureCluster::start();
     cluster.join(&["n1"]);
     cluster.kill("n1");
@@ -77,13 +77,13 @@ fn refusal_after(exclude: impl FnOnce(&SecureCluster)) -> String {
 
 #[test]
 fn an_open_connection_of_a_removed_machine_is_denied() {
-    let refusal = refusal_after(|cluster| drop(cluster.environment.ok(["node", "remove", "n1", "--force"])));
+    let refusal = rejection_after(|cluster| drop(cluster.environment.ok(["node", "remove", "n1", "--force"])));
     assert!(refusal.contains("no longer valid"), "{refusal}");
 }
 
 #[test]
 fn an_open_connection_of_a_machine_excluded_from_a_rotation_is_denied() {
-    let refusal = refusal_after(|cluster| {
+    let refusal = rejection_after(|cluster| {
         cluster.environment.ok(["auth", "ca", "rotate", "--spread", "0s"]);
         for phase in ["distributing", "renewing"] {
             cluster.until("it waits only for n1", &["auth", "ca", "status", "--json"], |answer| {

@@ -7,7 +7,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::common::log_server::{LogServer, Mood, syslog_tcp, syslog_udp};
+use crate::common::log_server::{LogServer, SinkBehavior, syslog_tcp, syslog_udp};
 use crate::common::secure::{SecureCluster, wait_for};
 use crate::common::{DevCluster, TestEnvironment, all_healthy};
 
@@ -144,7 +144,7 @@ fn a_faulty_sink_eventually_receives_every_line() {
     write(&cluster, 0..100);
     wait_for("the first lines", || loki_lines(&loki).len() == 100);
 
-    loki.set(Mood::Busy);
+    loki.set(SinkBehavior::Busy);
     write(&cluster, 100..200);
     let note = |cluster: &SecureCluster| cluster.environment.ok(["status"]);
     wait_for("the status tells", || note(&cluster).contains("log sink central is failing: "));
@@ -152,15 +152,15 @@ fn a_faulty_sink_eventually_receives_every_line() {
     // The next agent continues where the last one was.
     cluster.kill("n1");
     write(&cluster, 200..300);
-    loki.set(Mood::Kind);
+    loki.set(SinkBehavior::Kind);
     cluster.agent("n1", &["s1"], &[]);
     wait_for("everything to arrive", || loki_lines(&loki) == numbered(0..300));
     wait_for("the status is clean", || !note(&cluster).contains("log sink"));
 
-    loki.set(Mood::Endless);
+    loki.set(SinkBehavior::Endless);
     write(&cluster, 300..310);
     wait_for("the lines that were accepted endlessly", || loki_lines(&loki).len() == 310);
-    loki.set(Mood::Refusing("line 333"));
+    loki.set(SinkBehavior::Refusing("line 333"));
     write(&cluster, 310..400);
     let expected: Vec<String> = numbered(0..400).into_iter().filter(|line| line != "line 333").collect();
     wait_for("all but the bad line", || loki_lines(&loki) == expected);

@@ -17,10 +17,10 @@ fn join(cluster: &mut SecureCluster, by: &str, server: &str, replaces: Option<&s
     let mut arguments = vec!["--join", &url, "--token", &token];
     arguments.extend(replaces.iter().flat_map(|replaced| ["--replace", replaced]));
     cluster.server(server, &arguments);
-    until_it_votes(cluster, server);
+    wait_until_voter(cluster, server);
 }
 
-fn until_it_votes(cluster: &SecureCluster, server: &str) {
+fn wait_until_voter(cluster: &SecureCluster, server: &str) {
     cluster.until(&format!("{server} votes"), &["cluster", "member", "list", "--json"], |answer| {
         servers(answer).any(|one| one["name"] == server && one["voter"] == true && one["reachable"] == true)
     });
@@ -135,7 +135,7 @@ fn a_server_joins_at_the_address_of_the_only_server_that_the_snapshot_knows() {
     let address = cluster.address("s1");
     cluster.environment.ok(["cluster", "restore", backup, "--key", key, "--name", "s1", "--listen", &address, "--data", data]);
     cluster.server("s1", &[]);
-    until_it_votes(&cluster, "s1");
+    wait_until_voter(&cluster, "s1");
     join(&mut cluster, "s1", "s2", None);
     join(&mut cluster, "s1", "s3", None);
     cluster.kill("s1");
@@ -154,7 +154,7 @@ fn a_leader_restarted_at_a_new_address_rejoins() {
     cluster.move_away(&moved);
     assert_ne!(cluster.url(&moved), before);
     cluster.server(&moved, &[]);
-    until_it_votes(&cluster, &moved);
+    wait_until_voter(&cluster, &moved);
     let other = ["s1", "s2", "s3"].into_iter().find(|server| *server != moved && *server != leader(&cluster)).unwrap();
     cluster.kill(other);
     cluster.environment.ok(["events", "add", "still here"]);

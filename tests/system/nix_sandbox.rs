@@ -72,7 +72,7 @@ fn an_evaluation_is_killed_when_its_command_exits() {
     environment.write("shop/web.nix", &format!("{endless} builtins.trace \"begun\" (sum (_: sum (_: sum (a: a))))"));
     let mut build =
         environment.command().args(["build", "shop"]).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-    let holds_soon = |condition: &dyn Fn() -> bool, patience| {
+    let eventually = |condition: &dyn Fn() -> bool, patience| {
         let began = Instant::now();
         while !condition() && began.elapsed() < patience {
             std::thread::sleep(Duration::from_millis(50));
@@ -84,11 +84,11 @@ fn an_evaluation_is_killed_when_its_command_exits() {
         paths.filter_map(|path| fs::read_to_string(if file.is_empty() { path } else { path.join(file) }).ok()).collect()
     };
     let has_begun =
-        holds_soon(&|| texts(&environment.path("home/nix/logs"), "").concat().contains("begun"), WAIT_TIMEOUT);
+        eventually(&|| texts(&environment.path("home/nix/logs"), "").concat().contains("begun"), WAIT_TIMEOUT);
     let store = environment.path("store").display().to_string();
     let is_gone = || !texts("/proc".as_ref(), "cmdline").concat().contains(&store);
     let was_there = !is_gone();
     build.kill().unwrap();
     build.wait().unwrap();
-    assert!(has_begun && was_there && holds_soon(&is_gone, Duration::from_secs(20)), "{has_begun} {was_there}");
+    assert!(has_begun && was_there && eventually(&is_gone, Duration::from_secs(20)), "{has_begun} {was_there}");
 }

@@ -51,7 +51,7 @@ fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-a").arg(from).arg(to).status().unwrap().success());
 }
 
-fn until_says(cluster: &SecureCluster, name: &str, text: &str, times: usize) {
+fn wait_for_output(cluster: &SecureCluster, name: &str, text: &str, times: usize) {
     wait_for(&format!("{name} to say {text:?}"), || cluster.read_log(name).matches(text).count() >= times);
 }
 
@@ -153,7 +153,7 @@ fn replicas_are_placed_by_the_labels_that_machines_report() {
     }
     boot(&mut cluster, "first", "web-1");
     boot(&mut cluster, "second", "web-2");
-    cluster.until_heard(&["web-1", "web-2"]);
+    cluster.wait_for_heartbeat(&["web-1", "web-2"]);
     let rules = r#"require = {"zone": "b", "cores": at_least(1), "memory-mib": at_least(64)}"#;
     apply(
         &cluster,
@@ -173,12 +173,12 @@ fn joining_with_a_seed_is_idempotent() {
     // The servers come later.
     cluster.kill("s1");
     boot(&mut cluster, "first", "web-1");
-    until_says(&cluster, "first", "cannot reach any server of the cluster", 1);
+    wait_for_output(&cluster, "first", "cannot reach any server of the cluster", 1);
     cluster.server("s1", &[]);
-    cluster.until_heard(&["web-1"]);
+    cluster.wait_for_heartbeat(&["web-1"]);
 
     boot(&mut cluster, "twin", "web-1");
-    until_says(&cluster, "twin", "node web-1 already exists", 1);
+    wait_for_output(&cluster, "twin", "node web-1 already exists", 1);
     assert!(!cluster.data("twin").join("identity.pem").exists());
 
     // A reboot needs no server, whatever the instance is called now.
@@ -190,14 +190,14 @@ fn joining_with_a_seed_is_idempotent() {
     seed["id"] = "0".repeat(32).into();
     fs::write(file, seed.to_string()).unwrap();
     boot(&mut cluster, "first", "web-1");
-    until_says(&cluster, "first", "this machine is web-1", 1);
+    wait_for_output(&cluster, "first", "this machine is web-1", 1);
     assert_eq!(fs::read(cluster.data("first").join("identity.pem")).unwrap(), identity);
 
     // With another node's seed, the disk becomes that node, and keeps what it had.
     cluster.kill("first");
     cluster.server("s1", &[]);
     boot(&mut cluster, "first", "web-2");
-    cluster.until_heard(&["web-2"]);
+    cluster.wait_for_heartbeat(&["web-2"]);
     let directories = fs::read_dir(cluster.data("")).unwrap().map(|entry| entry.unwrap().path());
     let earlier: Vec<_> = directories.filter(|path| path.to_str().unwrap().contains("first.before-")).collect();
     assert_eq!(fs::read(earlier[0].join("identity.pem")).unwrap(), identity);
@@ -211,24 +211,24 @@ fn a_copied_disk_becomes_a_node_of_its_own() {
         cluster.environment.write(&format!("dmi/{name}/product_uuid"), uuid);
     }
     boot(&mut cluster, "original", "web");
-    cluster.until_heard(&["web-1"]);
+    cluster.wait_for_heartbeat(&["web-1"]);
     cluster.terminate("original");
     copy(&cluster.data("original"), &cluster.data("copy"));
     boot(&mut cluster, "copy", "web");
-    until_says(&cluster, "copy", "has joined as web-2", 1);
+    wait_for_output(&cluster, "copy", "has joined as web-2", 1);
 
     // The token is spent now, so this is taken for the same machine on other hardware.
     copy(&cluster.data("original"), &cluster.data("moved"));
     boot(&mut cluster, "moved", "web");
-    until_says(&cluster, "moved", "this machine is web-1", 1);
+    wait_for_output(&cluster, "moved", "this machine is web-1", 1);
 
     // A machine that was removed comes back with a new seed.
     cluster.kill("copy");
     cluster.environment.ok(["node", "remove", "web-2", "--force"]);
     cluster.environment.ok(["machine", "seed", "web", "--shared", "--out", "seeds/new"]);
     boot(&mut cluster, "copy", "new/web");
-    until_says(&cluster, "copy", "has joined as web-2", 2);
-    cluster.until_heard(&["web-2"]);
+    wait_for_output(&cluster, "copy", "has joined as web-2", 2);
+    cluster.wait_for_heartbeat(&["web-2"]);
 }
 
 #[test]
@@ -239,11 +239,11 @@ fn copies_of_a_disk_that_was_about_to_join_get_names_of_their_own() {
     cluster.environment.write("dmi/copy/product_uuid", "0b");
     cluster.kill("s1");
     boot(&mut cluster, "original", "web");
-    until_says(&cluster, "original", "cannot join", 1);
+    wait_for_output(&cluster, "original", "cannot join", 1);
     copy(&cluster.data("original"), &cluster.data("copy"));
     boot(&mut cluster, "copy", "web");
     cluster.server("s1", &[]);
-    cluster.until_heard(&["web-1", "web-2"]);
+    cluster.wait_for_heartbeat(&["web-1", "web-2"]);
 }
 
 #[test]
@@ -254,9 +254,9 @@ fn a_seed_fetch_is_retried_and_a_used_seed_is_deleted() {
     let word = fs::read_to_string(cluster.environment.path("served/web-7/boot-word")).unwrap();
     cluster.environment.write("dmi/late/product_serial", &word);
     boot(&mut cluster, "late", "fetched");
-    until_says(&cluster, "late", "cannot fetch the seed", 1);
+    wait_for_output(&cluster, "late", "cannot fetch the seed", 1);
     cluster.spawn("seeds", ["machine", "serve", "served", "--listen", &address].map(Into::into).into());
-    cluster.until_heard(&["web-7"]);
+    cluster.wait_for_heartbeat(&["web-7"]);
 
     let url = word.split(';').find_map(|part| part.strip_prefix("s=")).unwrap();
     assert!(get(&format!("{url}user-data")).is_none_or(|text| text.is_empty()));
@@ -265,7 +265,7 @@ fn a_seed_fetch_is_retried_and_a_used_seed_is_deleted() {
     cluster.kill("seeds");
     cluster.kill("late");
     boot(&mut cluster, "late", "fetched");
-    until_says(&cluster, "late", "this machine is web-7", 1);
+    wait_for_output(&cluster, "late", "this machine is web-7", 1);
 }
 
 #[test]

@@ -76,7 +76,7 @@ namespace("physics", memory = "600MiB")"#;
     let file = cluster.environment.write("icefield.star", fleet);
     cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes", "--no-wait"]);
     cluster.join(&["n1", "n2"]);
-    cluster.until_heard(&["n1", "n2"]);
+    cluster.wait_for_heartbeat(&["n1", "n2"]);
     let student = cluster.token(&["auth", "token", "create", "sam", "--role", "deployer", "--namespace", "physics"]);
     let run = |token: &str, arguments: Vec<String>| {
         cluster.run_as(token, &arguments.iter().map(String::as_str).collect::<Vec<_>>())

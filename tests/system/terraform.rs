@@ -12,11 +12,11 @@ use crate::common::secure::{SecureCluster, wait_for};
 use crate::common::{Outcome, TestEnvironment, all_healthy, example};
 
 /// A cluster, and the machines that the example makes for it.
-struct PretendCloud {
+struct FakeCloud {
     cluster: SecureCluster,
 }
 
-impl PretendCloud {
+impl FakeCloud {
     fn start(more: &str) -> Self {
         let mut cluster = SecureCluster::start();
         let own = Path::new(env!("CARGO_BIN_EXE_icefield")).parent().unwrap().display();
@@ -42,7 +42,7 @@ impl PretendCloud {
     }
 }
 
-impl Drop for PretendCloud {
+impl Drop for FakeCloud {
     fn drop(&mut self) {
         let pids: Vec<String> = (1..=4).filter_map(|number| self.pid(&format!("web-{number}"))).collect();
         for pid in &pids {
@@ -64,7 +64,7 @@ fn position(text: &str, part: &str) -> usize {
 #[test]
 fn machines_join_and_are_drained_before_they_are_replaced_or_destroyed() {
     require::program("tofu");
-    let cloud = PretendCloud::start(r#"terraform_output("first", machines("web").id)"#);
+    let cloud = FakeCloud::start(r#"terraform_output("first", machines("web").id)"#);
     let planned = cloud.run("machine plan");
     assert!(planned.code == Some(2) && planned.stdout.contains("+ web-1 to web-3: 3 machines"), "{planned:#?}");
     assert_eq!(cloud.ok("auth join-token list --json").matches("\"id\"").count(), 0, "a plan makes no token");
@@ -74,7 +74,7 @@ fn machines_join_and_are_drained_before_they_are_replaced_or_destroyed() {
     let partial = cloud.run("machine apply --yes");
     assert!(partial.code == Some(1) && partial.stderr.contains("2 of 3 machines created; missing: web-3"), "{partial:#?}");
     fs::remove_file(sold_out).unwrap();
-    cloud.cluster.until_heard(&["web-1", "web-2"]);
+    cloud.cluster.wait_for_heartbeat(&["web-1", "web-2"]);
     let first = cloud.pid("web-1");
     cloud.ok("apply --yes");
     assert!(cloud.ok("machine apply --yes").contains("joined: web-3"));
@@ -108,7 +108,7 @@ fn machines_join_and_are_drained_before_they_are_replaced_or_destroyed() {
 #[test]
 fn volumes_and_machines_of_a_lost_state_are_not_destroyed() {
     require::program("tofu");
-    let cloud = PretendCloud::start(
+    let cloud = FakeCloud::start(
         r#"service("db", run = exec(["sleep", "infinity"]), cpu = "100m", volumes = {"data": volume()})"#,
     );
     cloud.ok("machine apply --yes -D count=1");

@@ -46,7 +46,7 @@ fn wait_for_node(cluster: &SecureCluster, node: &str, url: &str) {
 
 /// Decrypts the certificate authority. An admin who creates a backup with its key can do that, and so can a thief who
 /// has both.
-fn stolen_authority(cluster: &SecureCluster) -> CertificateAuthority {
+fn stolen_ca(cluster: &SecureCluster) -> CertificateAuthority {
     let backup = cluster.environment.path("stolen");
     cluster.environment.ok(["cluster", "backup", backup.to_str().unwrap()]);
     let text = fs::read_to_string(&backup).unwrap();
@@ -79,7 +79,7 @@ fn a_stolen_ca_key_does_not_allow_impersonation() {
         }
     }
 
-    let authority = stolen_authority(&cluster);
+    let authority = stolen_ca(&cluster);
     let bundle = held(&cluster.data("s1")).bundle;
     let now = Timestamp::EPOCH + SystemTime::now().duration_since(UNIX_EPOCH).unwrap().into();
     let forge = |identity| {

@@ -68,8 +68,8 @@ fn replicas_survive_an_agent_upgrade() {
 #[test]
 fn replicas_pinned_to_a_lost_node_are_readopted() {
     let mut cluster = cluster();
-    let tied = |cluster: &SecureCluster| ["db", "log"].map(|service| replicas(cluster, service));
-    let before = tied(&cluster);
+    let pinned = |cluster: &SecureCluster| ["db", "log"].map(|service| replicas(cluster, service));
+    let before = pinned(&cluster);
     let start = Instant::now();
     cluster.kill("n1");
     until_it_is(&cluster, "lost");
@@ -81,7 +81,7 @@ fn replicas_pinned_to_a_lost_node_are_readopted() {
     let log = status["services"].as_array().unwrap().iter().find(|service| service["name"] == "log").unwrap();
     assert_eq!((&log["desired"], &log["healthy"]), (&1.into(), &1.into()));
     cluster.agent("n1", &["s1"], &[]);
-    wait_for("what was there before", || tied(&cluster) == before);
+    wait_for("what was there before", || pinned(&cluster) == before);
     assert!(events(&cluster, "db/0").iter().all(|event| !event.starts_with("removed")));
 }
 

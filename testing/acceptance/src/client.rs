@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use crate::machine::stdout_of;
 use crate::wait::Periodic;
 
-const REQUEST_PAUSE: Duration = Duration::from_millis(200);
+const REQUEST_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A user of the application, who records what succeeds. Like a browser, it tries the next address of the site if it cannot
 /// connect, and never repeats a request.
@@ -34,18 +34,18 @@ struct Log {
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
     /// Those that need no database.
-    pub(crate) reads: Tally,
-    pub(crate) writes: Tally,
+    pub(crate) reads: RequestCounts,
+    pub(crate) writes: RequestCounts,
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct RequestCounts {
     pub(crate) succeeded: usize,
     /// The number of failures, by error.
     pub(crate) failed: BTreeMap<String, usize>,
 }
 
-impl Tally {
+impl RequestCounts {
     fn add(&mut self, response: Result<String, String>) {
         match response {
             Ok(_) => self.succeeded += 1,
@@ -64,7 +64,7 @@ impl Client {
     pub(crate) fn start(self: &Arc<Self>) -> Periodic {
         let client = Arc::clone(self);
         let mut order = 0;
-        Periodic::spawn(REQUEST_PAUSE, move || {
+        Periodic::spawn(REQUEST_INTERVAL, move || {
             let response = client.request("GET", "/version");
             client.log.lock().requests.reads.add(response);
             order += 1;

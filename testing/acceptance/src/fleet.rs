@@ -95,7 +95,7 @@ impl Fleet {
 
     /// Fails unless every machine is a ready node and a voting server, and nothing needs the operator.
     pub(crate) fn check_settled(&self, status: &Status) -> Result<(), String> {
-        if let Some(condition) = status.conditions.iter().find(|condition| !condition.is_about_the_past()) {
+        if let Some(condition) = status.conditions.iter().find(|condition| !condition.is_historical()) {
             return Err(condition.message.clone());
         }
         let urls = self.server_urls();

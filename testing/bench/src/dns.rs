@@ -108,13 +108,13 @@ fn load(length: Duration) -> Result<DnsLoad, Failure> {
     socket.recv(&mut answer)?;
     let mut answers = 0_u64;
     let mut lost = 0_u64;
-    let mut under_way = 0_usize;
+    let mut in_flight = 0_usize;
     let began = Instant::now();
     let before = cpu_time()?;
     while began.elapsed() < length {
-        while under_way < WINDOW {
+        while in_flight < WINDOW {
             socket.send(random.one_of(&questions[..]).as_slice())?;
-            under_way += 1;
+            in_flight += 1;
         }
         match socket.recv(&mut answer) {
             Ok(length) => {
@@ -123,10 +123,10 @@ fn load(length: Duration) -> Result<DnsLoad, Failure> {
                     return Err("an answer has not as many records as there are replicas".into());
                 }
                 answers += 1;
-                under_way -= 1;
+                in_flight -= 1;
             }
             // After a second without an answer, all unanswered questions count as lost.
-            Err(_) => lost += u64::try_from(std::mem::take(&mut under_way))?,
+            Err(_) => lost += u64::try_from(std::mem::take(&mut in_flight))?,
         }
     }
     let by_clock = began.elapsed();

@@ -24,7 +24,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(900);
 
 /// The amount of data that the servers send until every node runs a program that comes with its own files.
 #[derive(Debug, Serialize)]
-pub(crate) struct Shipping {
+pub(crate) struct PackageDistribution {
     name: &'static str,
     measures: &'static str,
     nodes: usize,
@@ -41,7 +41,7 @@ pub(crate) struct Shipping {
 }
 
 /// Lets `nodes` real agents run a program with files of `mib` MiB. Their directories are created in `directory`.
-pub(crate) async fn measure(common: &Common, nodes: usize, mib: usize, directory: &Path) -> Result<Shipping, Failure> {
+pub(crate) async fn measure(common: &Common, nodes: usize, mib: usize, directory: &Path) -> Result<PackageDistribution, Failure> {
     let home = tempfile::tempdir_in(directory)?;
     let files = home.path().join("files");
     fs::create_dir(&files)?;
@@ -74,7 +74,7 @@ pub(crate) async fn measure(common: &Common, nodes: usize, mib: usize, directory
     until(&servers, |status| status.services.is_empty()).await?;
     drop(agents);
     let times = sent_bytes as f64 / package_bytes as f64;
-    Ok(Shipping {
+    Ok(PackageDistribution {
         name: "files",
         measures: "all that the servers send to the agents until every node runs a program that comes with its own files; each \
                    node is an agent in a process of its own",

@@ -45,7 +45,7 @@ for n in range(var("services", default = 100)):
 const BOUND_PODS: &str = "/api/v1/pods?fieldSelector=spec.nodeName!%3D";
 
 #[derive(Debug, Args)]
-pub(crate) struct BridgeArguments {
+pub(crate) struct SchedulerArguments {
     /// Number of nodes
     #[arg(long, default_value_t = 500)]
     nodes: u32,
@@ -67,13 +67,13 @@ pub(crate) struct BridgeArguments {
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct BridgeFigures {
+pub(crate) struct SchedulerReport {
     manifests: TimeStatistics,
     pods: u64,
     /// The share of the fleet's cores that the pods ask for.
     load: f64,
     /// The points that no layout avoids.
-    least_cost: u64,
+    min_cost: u64,
     stock: Vec<SchedulingRun>,
     bridge: Vec<SchedulingRun>,
 }
@@ -91,7 +91,7 @@ pub(crate) struct SchedulingRun {
     violations: u64,
 }
 
-pub(crate) fn measure(common: &Common, arguments: &BridgeArguments) -> Result<BridgeFigures, Failure> {
+pub(crate) fn measure(common: &Common, arguments: &SchedulerArguments) -> Result<SchedulerReport, Failure> {
     let directory = tempfile::tempdir()?;
     let binary = std::path::absolute(binary(common)?)?;
     fs::write(directory.path().join("icefield.star"), FLEET)?;
@@ -105,7 +105,7 @@ pub(crate) fn measure(common: &Common, arguments: &BridgeArguments) -> Result<Br
         icefield(format!("compile --target kubernetes --out out-{round} -Dservices=1000"))?;
         times.push(start.elapsed());
     }
-    let BridgeArguments { nodes, services, max_replicas, large_cores, .. } = arguments;
+    let SchedulerArguments { nodes, services, max_replicas, large_cores, .. } = arguments;
     let variables = format!("-Dnodes={nodes} -Dservices={services} -Dmost={max_replicas} -Dlarge={large_cores}");
     let spec = icefield(format!("check --json {variables}"))?;
     let spec = serde_json::from_slice::<Spec>(&spec)?.resolve();
@@ -115,11 +115,11 @@ pub(crate) fn measure(common: &Common, arguments: &BridgeArguments) -> Result<Br
         stock.push(schedule(&spec, None, arguments.qps)?);
         bridge.push(schedule(&spec, Some(&binary), arguments.qps)?);
     }
-    Ok(BridgeFigures {
+    Ok(SchedulerReport {
         manifests: TimeStatistics::new(Duration::from_secs(1), times),
         pods: spec.replica_count(),
         load: load(&spec),
-        least_cost: least_cost(&spec),
+        min_cost: min_cost(&spec),
         stock,
         bridge,
     })
@@ -132,7 +132,7 @@ fn load(spec: &Spec) -> f64 {
 
 /// Returns a lower bound of [`cost`]: replicas must share zones if there are more than five, and racks if they outnumber those that
 /// they must be near.
-fn least_cost(spec: &Spec) -> u64 {
+fn min_cost(spec: &Spec) -> u64 {
     let mut points = 0;
     for service in spec.services.values() {
         let partner = service.rules.affinity.first().and_then(|near| spec.services.get(&near.service));

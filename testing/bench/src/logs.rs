@@ -22,9 +22,9 @@ pub(crate) struct Logs {
     /// The number of replicas.
     replicas: u32,
     /// The output in millions of bytes per second that the replicas together tried to write.
-    wanted_mb_per_second: f64,
+    offered_mb_per_second: f64,
     /// The output that was taken in.
-    taken_mb_per_second: f64,
+    ingested_mb_per_second: f64,
     /// The number of lines that are missing between the first and the last one that were kept.
     lost_lines: u64,
     /// The number of lines that were checked for this.
@@ -102,21 +102,21 @@ service("web", replicas = {replicas}, cpu = "10m", memory = "16MiB",
         lost_lines += (each * seconds / LINE - 1).abs_diff(before.unwrap_or_default());
     }
     let written = each * seconds / LINE * LINE * u64::from(replicas);
-    let taken_mb_per_second = written as f64 / 1e6 / slowest.as_secs_f64();
+    let ingested_mb_per_second = written as f64 / 1e6 / slowest.as_secs_f64();
     let (shim_peak_mib, agent_peak_mib) = peaks(&cluster)?;
     let goal_mb_per_second = 0.95 * rate as f64;
     Ok(Logs {
         name: "logs",
         measures: "output of many replicas on one node",
         replicas,
-        wanted_mb_per_second: rate as f64,
-        taken_mb_per_second,
+        offered_mb_per_second: rate as f64,
+        ingested_mb_per_second,
         lost_lines,
         kept_lines,
         shim_peak_mib,
         agent_peak_mib,
         goal_mb_per_second,
-        met: taken_mb_per_second >= goal_mb_per_second && lost_lines == 0,
+        met: ingested_mb_per_second >= goal_mb_per_second && lost_lines == 0,
         machine: Machine::this(),
     })
 }

@@ -6,7 +6,7 @@ use serde::Serialize;
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Machine {
     /// The CPU's model.
-    processor: String,
+    cpu: String,
     /// The number of CPUs.
     cores: usize,
     /// The memory in bytes.
@@ -26,7 +26,7 @@ impl Machine {
         let memory = field(&read("/proc/meminfo"), "MemTotal");
         let kibibytes = memory.and_then(|text| text.split(' ').next()?.parse::<u64>().ok());
         Self {
-            processor: field(&read("/proc/cpuinfo"), "model name").unwrap_or_else(|| "unknown".into()),
+            cpu: field(&read("/proc/cpuinfo"), "model name").unwrap_or_else(|| "unknown".into()),
             cores: std::thread::available_parallelism().map_or(1, usize::from),
             memory_bytes: kibibytes.unwrap_or_default() * 1024,
             kernel: read("/proc/sys/kernel/osrelease").trim().to_owned(),

@@ -59,7 +59,7 @@ struct Bench {
     #[command(flatten)]
     common: Common,
     #[command(subcommand)]
-    figure: Figure,
+    benchmark: Benchmark,
 }
 
 /// The options of every subcommand.
@@ -77,7 +77,7 @@ struct Common {
 }
 
 #[derive(Debug, Subcommand)]
-enum Figure {
+enum Benchmark {
     /// Time from `icefield dev examples/hello` until all its replicas are healthy: goal 2 s
     DevStart {
         /// Number of starts
@@ -268,13 +268,13 @@ enum Figure {
         directory: PathBuf,
     },
     #[command(flatten)]
-    Drivers(drivers::DriverFigure),
+    Drivers(drivers::DriverBenchmark),
     /// One pool of many machines: goals one evaluation for its image, 1,000 seeds written and 1,000 boots answered each
     /// second on one core, and 2 s from an agent's first start to a ready node
     Machines(machines::MachinesArguments),
     /// Pending pods with the bridge and with the scheduler of Kubernetes alone: goals no slower, and a fifth less cost.
     /// Manifests of 1,000 services: goal 1 s. Needs etcd, kube-apiserver and kube-scheduler
-    Bridge(kubernetes_scheduler::BridgeArguments),
+    KubernetesScheduler(kubernetes_scheduler::SchedulerArguments),
     /// Deploys by `git push`: goals 500 ms beyond a push to a bare repository and the health wait, no failure among 20 users at
     /// once, 64 MiB of memory for 200 MB, and 100 ms to refuse 10^10 files. Needs root, sshd and bubblewrap
     Push(push::PushArguments),
@@ -305,7 +305,7 @@ enum Figure {
     /// 1,000,000 replicas, followed by small changes
     Placement(placement::PlacementArguments),
     /// Traffic between nodes for services that talk in groups: goal 60 % less with `talks_to` than without
-    Talk(placement::TalkArguments),
+    Locality(placement::LocalityArguments),
     /// Better assignments for an instance of ROADEF/EURO 2012, Google's machine reassignment problem
     Roadef(roadef::Roadef),
     /// The whole control plane under simulated faults, one run for each seed: goal no invariant broken in 100,000 runs

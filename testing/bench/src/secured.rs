@@ -10,7 +10,7 @@ use crate::server_group::{reserve_addresses, resident_kib};
 use crate::{Common, Failure};
 
 /// A server with TLS and the agents of its cluster. They are stopped when this value is dropped.
-pub(crate) struct Secured {
+pub(crate) struct SecureCluster {
     binary: PathBuf,
     server: Child,
     agents: Vec<Child>,
@@ -19,7 +19,7 @@ pub(crate) struct Secured {
     home: tempfile::TempDir,
 }
 
-impl Secured {
+impl SecureCluster {
     /// Starts a server, with `open_files` as its limit of open files if that is given.
     pub(crate) async fn start(common: &Common, open_files: Option<u32>) -> Result<Self, Failure> {
         let binary = binary(common)?;
@@ -130,7 +130,7 @@ impl Secured {
     }
 }
 
-impl Drop for Secured {
+impl Drop for SecureCluster {
     fn drop(&mut self) {
         for agent in &mut self.agents {
             // An agent that gets SIGINT stops its replicas before it ends.

@@ -34,7 +34,7 @@ pub(crate) struct Stall {
 }
 
 /// The longest time that a process is paused, in milliseconds.
-const LONGEST: usize = 1_000;
+const MAX_STALL: usize = 1_000;
 
 /// Pauses random agents and servers for a while, again and again.
 pub(crate) async fn measure(common: &Common, runs: usize, seed: u64) -> Result<Stall, Failure> {
@@ -54,7 +54,7 @@ pub(crate) async fn measure(common: &Common, runs: usize, seed: u64) -> Result<S
     };
     let mut last = last_event(&cluster).await?;
     for _ in 0..runs {
-        cluster.until(is_well).await?;
+        cluster.until(is_healthy).await?;
         tokio::time::sleep(Duration::from_millis(random.below(500) as u64)).await;
         let servers = pids(&cluster, "servers")?;
         let agents = pids(&cluster, "nodes")?;
@@ -62,7 +62,7 @@ pub(crate) async fn measure(common: &Common, runs: usize, seed: u64) -> Result<S
         for (pids, count) in [(servers, &mut stall.stopped_servers), (agents, &mut stall.stopped_agents)] {
             let chosen: Vec<_> = pids.into_iter().filter(|_| random.below(2) == 0).collect();
             *count += chosen.len();
-            stopped.extend(chosen.into_iter().map(|pid| (1 + random.below(LONGEST) as u64, pid)));
+            stopped.extend(chosen.into_iter().map(|pid| (1 + random.below(MAX_STALL) as u64, pid)));
         }
         stopped.sort_by_key(|(millis, _)| *millis);
         for (_, pid) in &stopped {
@@ -77,7 +77,7 @@ pub(crate) async fn measure(common: &Common, runs: usize, seed: u64) -> Result<S
         stall.longest_ms = stall.longest_ms.max(passed);
         let status = cluster.until(|status| status.leader.is_some()).await?;
         stall.suspects += status.nodes.iter().filter(|node| node.state == NodeState::Suspect).count();
-        cluster.until(is_well).await?;
+        cluster.until(is_healthy).await?;
         let events = cluster.client.events(Some(last), Duration::ZERO).await?.events;
         let lost = |event: &&icefield_api::Event| event.kind == EventKind::Node && event.message.starts_with("lost");
         stall.false_lost += events.iter().filter(lost).count();
@@ -86,7 +86,7 @@ pub(crate) async fn measure(common: &Common, runs: usize, seed: u64) -> Result<S
     Ok(stall)
 }
 
-fn is_well(status: &Status) -> bool {
+fn is_healthy(status: &Status) -> bool {
     all_healthy(status)
         && status.leader.is_some()
         && status.nodes.iter().all(|node| matches!(node.state, NodeState::Ready))

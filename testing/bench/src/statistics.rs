@@ -79,8 +79,8 @@ mod tests {
     #[test]
     fn percentiles_are_nearest_rank() {
         let times = (1..=200).rev().map(Duration::from_millis).collect();
-        let figure = TimeStatistics::new(Duration::from_millis(198), times);
-        assert_eq!((figure.p50_ms, figure.p99_ms, figure.max_ms), (100.0, 198.0, 200.0));
-        assert!(figure.met);
+        let report = TimeStatistics::new(Duration::from_millis(198), times);
+        assert_eq!((report.p50_ms, report.p99_ms, report.max_ms), (100.0, 198.0, 200.0));
+        assert!(report.met);
     }
 }

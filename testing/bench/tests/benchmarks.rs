@@ -23,12 +23,12 @@ fn measure(arguments: &[&str]) -> Value {
 /// Runs a smaller version of the figure `abuse`: attackers must not harm servers or real clients.
 #[test]
 fn malicious_clients_do_not_affect_legitimate_ones() {
-    let figure = measure(&["abuse", "--requests", "1000", "--seed", "7"]);
-    let missed = figure["missed"].as_array().unwrap();
-    assert!(missed.iter().all(|goal| goal.as_str().unwrap().ends_with("memory_after_mib")), "{figure:#}");
+    let report = measure(&["abuse", "--requests", "1000", "--seed", "7"]);
+    let missed = report["missed"].as_array().unwrap();
+    assert!(missed.iter().all(|goal| goal.as_str().unwrap().ends_with("memory_after_mib")), "{report:#}");
     for kind in ["status", "notes", "heartbeats"] {
-        let stats = &figure["clients"][kind];
-        assert!(stats["requests"].as_u64().unwrap() > 0 && stats["failed"] == 0, "{kind}: {figure:#}");
+        let stats = &report["clients"][kind];
+        assert!(stats["requests"].as_u64().unwrap() > 0 && stats["failed"] == 0, "{kind}: {report:#}");
     }
 }
 
@@ -36,29 +36,29 @@ fn malicious_clients_do_not_affect_legitimate_ones() {
 #[test]
 fn activation_is_atomic_under_kills_and_power_cuts() {
     require::program("nix");
-    let figure = measure(&["activation-kill", "--kills", "12", "--seed", "7"]);
-    assert_eq!(figure["broken"], Value::Array(Vec::new()), "{figure:#}");
+    let report = measure(&["activation-kill", "--kills", "12", "--seed", "7"]);
+    assert_eq!(report["broken"], Value::Array(Vec::new()), "{report:#}");
     assert!(
-        figure["kills"].as_u64() >= Some(12) && figure["by_step"].as_object().is_some_and(|steps| steps.len() >= 5),
-        "{figure:#}"
+        report["kills"].as_u64() >= Some(12) && report["by_step"].as_object().is_some_and(|steps| steps.len() >= 5),
+        "{report:#}"
     );
 }
 
 #[test]
 fn error_bounds_contain_the_true_time() {
     require::program("chronyd");
-    let figure = measure(&["time", "--only", "bounds", "--samples", "1000"]);
-    let scenarios = figure["bounds"].as_array().unwrap();
-    assert!(scenarios.iter().all(|scenario| scenario["outside"] == 0), "{figure:#}");
+    let report = measure(&["time", "--only", "bounds", "--samples", "1000"]);
+    let scenarios = report["bounds"].as_array().unwrap();
+    assert!(scenarios.iter().all(|scenario| scenario["outside"] == 0), "{report:#}");
     // The bounds are tight, too. In the later scenarios the true error is so small that scheduling delays decide their width.
-    assert!(scenarios[..3].iter().all(|scenario| scenario["closest"].as_f64() > Some(0.2)), "{figure:#}");
+    assert!(scenarios[..3].iter().all(|scenario| scenario["closest"].as_f64() > Some(0.2)), "{report:#}");
 }
 
 #[test]
 fn a_state_that_is_split_over_processes_gives_equal_results() {
-    let figure = measure(&["quantum", "--only", "split", "--qubits", "12", "--runs", "1"]);
-    let runs = figure["split"].as_array().unwrap();
-    assert!(runs.len() == 6 && runs.iter().all(|run| run["equal"] == true), "{figure:#}");
+    let report = measure(&["quantum", "--only", "split", "--qubits", "12", "--runs", "1"]);
+    let runs = report["split"].as_array().unwrap();
+    assert!(runs.len() == 6 && runs.iter().all(|run| run["equal"] == true), "{report:#}");
 }
 
 /// This depends on sub-second windows, and needs a quiet machine.
@@ -69,9 +69,9 @@ mod platforms {
     fn a_link_failure_is_distinguished_from_a_stalled_agent() {
         require::root();
         require::programs(&["ip", "nft"]);
-        let figure = measure(&["failover", "--cuts", "3", "--stalls", "5"]);
-        assert!(figure["false_alarms"] == 0 && figure["disturbed_by_stalls"] == 0, "{figure:#}");
+        let report = measure(&["failover", "--cuts", "3", "--stalls", "5"]);
+        assert!(report["false_alarms"] == 0 && report["disturbed_by_stalls"] == 0, "{report:#}");
         // A short cut may end before the witnesses have been asked, but not all three do.
-        assert!(figure["taken_back"].as_u64() > Some(0), "{figure:#}");
+        assert!(report["taken_back"].as_u64() > Some(0), "{report:#}");
     }
 }

@@ -27,8 +27,8 @@ impl Hosts {
     /// # Errors
     /// This process may not create network namespaces, or the program `ip` is missing.
     pub fn new(count: u16) -> io::Result<Self> {
-        static MADE: AtomicU32 = AtomicU32::new(0);
-        let prefix = format!("icf{}-{}-", std::process::id(), MADE.fetch_add(1, Ordering::Relaxed));
+        static CREATED: AtomicU32 = AtomicU32::new(0);
+        let prefix = format!("icf{}-{}-", std::process::id(), CREATED.fetch_add(1, Ordering::Relaxed));
         let mut hosts = Self { prefix, addresses: BTreeMap::new(), last: 0 };
         ip(&["netns", "add", &hosts.name(0)])?;
         hosts.within(0, &["ip", "link", "add", "br0", "type", "bridge"])?;

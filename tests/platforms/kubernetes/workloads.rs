@@ -110,7 +110,7 @@ fn workloads_behave_the_same_on_both_platforms() {
     // All that this thread starts from now on shares a network of its own, which Kubernetes may change as it likes.
     let hosts = Hosts::new(1).unwrap();
     Hosts::enter(&hosts.namespace(1)).unwrap();
-    let _groups = LeftControlGroups(cgroups());
+    let _groups = LeakedCgroups(cgroups());
     let mut lab = KubernetesLab::start(&[]);
     TestImage::busybox()
         .set("Cmd", json!(["sleep", "1000000"]))
@@ -172,9 +172,9 @@ fn cgroups() -> Vec<std::path::PathBuf> {
 }
 
 /// Removes the empty cgroups that are not among those from before. Killing a node leaves them behind.
-struct LeftControlGroups(Vec<std::path::PathBuf>);
+struct LeakedCgroups(Vec<std::path::PathBuf>);
 
-impl Drop for LeftControlGroups {
+impl Drop for LeakedCgroups {
     fn drop(&mut self) {
         for _ in 0..50 {
             let mut left = cgroups();

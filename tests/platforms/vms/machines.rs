@@ -28,13 +28,13 @@ static ROOT: LazyLock<PathBuf> = LazyLock::new(|| {
 });
 
 /// A computer with a network of its own. Its machines are destroyed when this value is dropped.
-struct Computer {
+struct Workstation {
     environment: TestEnvironment,
     root: String,
     _hosts: Hosts,
 }
 
-impl Computer {
+impl Workstation {
     fn new() -> Self {
         // The downloads come first, because this thread's new network has no way out.
         let root = format!("root={}", ROOT.display());
@@ -123,7 +123,7 @@ impl Computer {
     }
 }
 
-impl Drop for Computer {
+impl Drop for Workstation {
     fn drop(&mut self) {
         if std::thread::panicking() {
             for number in 1..=3 {
@@ -152,35 +152,35 @@ fn until(what: &str, mut condition: impl FnMut() -> bool) {
 
 #[test]
 fn one_image_becomes_three_nodes_by_three_forms_of_nocloud() {
-    let computer = Computer::new();
-    let environment = &computer.environment;
+    let workstation = Workstation::new();
+    let environment = &workstation.environment;
     assert!(
-        computer
+        workstation
             .create(&["--count=1", "--seed=volume", "--no-wait", "--", "-rtc", "base=2019-01-01"])
             .contains("is built")
     );
     assert!(
-        computer
+        workstation
             .create(&["--count=2", "--seed=kernel", "--no-wait", "--", "-rtc", "base=2037-01-01"])
             .contains("is unchanged")
     );
-    computer.create(&["--seed=serial"]);
-    let urls = computer.serving(|_| true);
+    workstation.create(&["--seed=serial"]);
+    let urls = workstation.serving(|_| true);
     for (number, url) in (1..).zip(&urls) {
         until("the replica answers", || get(url).is_some_and(|text| text == format!("Hello from web-{number}\n")));
         let seen =
-            computer.shell(number, "date +%s; cat /var/lib/cloud/data/instance-id /var/lib/cloud/instance/datasource");
+            workstation.shell(number, "date +%s; cat /var/lib/cloud/data/instance-id /var/lib/cloud/instance/datasource");
         let (time, cloud_init) = seen.split_once('\n').unwrap();
         assert!(time.parse::<u64>().unwrap().abs_diff(UNIX_EPOCH.elapsed().unwrap().as_secs()) < 600, "{seen}");
         assert!(cloud_init.starts_with("icefield-") && cloud_init.contains("DataSourceNoCloud"), "{seen}");
-        assert!(!computer.console(number).contains("[WARNING]"), "cloud-init complains");
+        assert!(!workstation.console(number).contains("[WARNING]"), "cloud-init complains");
     }
-    assert!(computer.shell(1, "cat /proc/cmdline").ends_with("norandmaps quiet"));
+    assert!(workstation.shell(1, "cat /proc/cmdline").ends_with("norandmaps quiet"));
     let labels = &environment.json(["node", "list", "--json"])["nodes"][0]["labels"];
     assert_eq!([&labels["cores"], &labels["memory-mib"], &labels["disk-gib"]], ["1", "768", "3"]);
 
     environment.ok(["machine", "stop", "web-1"]);
-    let urls = computer.serving(|replica| replica["node"] != "web-1");
+    let urls = workstation.serving(|replica| replica["node"] != "web-1");
 
     // The machine that fetched its seed reboots without any server, and does not wait for one.
     for process in ["server", "seeds"] {
@@ -190,30 +190,30 @@ fn one_image_becomes_three_nodes_by_three_forms_of_nocloud() {
         crate::common::kill(&record["pid"]);
     }
     let instance =
-        computer.shell(3, "cat /var/lib/cloud/data/instance-id; sync; systemctl --no-block start reboot.target");
-    until("it has rebooted", || computer.console(3).contains("this machine is web-3"));
+        workstation.shell(3, "cat /var/lib/cloud/data/instance-id; sync; systemctl --no-block start reboot.target");
+    until("it has rebooted", || workstation.console(3).contains("this machine is web-3"));
     until("its replica answers", || get(urls.last().unwrap()).is_some_and(|text| text.contains("web-3")));
-    assert_eq!(computer.shell(3, "cat /var/lib/cloud/data/instance-id"), instance);
+    assert_eq!(workstation.shell(3, "cat /var/lib/cloud/data/instance-id"), instance);
 }
 
 #[test]
 fn machines_join_by_credentials_and_are_installed_and_upgraded_by_ssh() {
-    let computer = Computer::new();
-    let environment = &computer.environment;
-    computer.create(&["--count=2", "--seed=smbios,fw-cfg", "--no-wait"]);
+    let workstation = Workstation::new();
+    let environment = &workstation.environment;
+    workstation.create(&["--count=2", "--seed=smbios,fw-cfg", "--no-wait"]);
     let cable = |state| run(Command::new("ip").args(["link", "set", "icefield0-11", state]));
     cable("down");
-    until("it has tried in vain", || computer.console(1).contains("cannot join: no server"));
+    until("it has tried in vain", || workstation.console(1).contains("cannot join: no server"));
     cable("up");
-    computer.create(&["--count=2"]);
-    computer.serving(|_| true);
+    workstation.create(&["--count=2"]);
+    workstation.serving(|_| true);
 
     // From here on they are ordinary machines, and the operator has a home of its own.
     for number in 1..=2 {
         let script = "test ! -e /var/lib/cloud/instance; uname -n; systemctl kill -s INT --kill-whom=main icefield-agent
             systemctl disable -q --now icefield-agent; rm -r /var/lib/icefield /etc/systemd/system/icefield-agent.service
             mv /usr/local/bin/icefield /opt/icefield";
-        assert_eq!(computer.shell(number, script), format!("web-{number}"));
+        assert_eq!(workstation.shell(number, script), format!("web-{number}"));
     }
     let operator = |arguments: &[&str]| -> Outcome {
         environment
@@ -229,19 +229,19 @@ fn machines_join_by_credentials_and_are_installed_and_upgraded_by_ssh() {
         assert_eq!(outcome.code, Some(0), "{outcome:#?}");
         outcome.stdout
     };
-    computer.version("first", "");
+    workstation.version("first", "");
     let install = |number, more: &[&str]| {
         let on = format!("ssh://root@{}", address(number));
         let address = address(number);
         succeed(&[&["install", "--on", &on, "--address", &address, "--program", "first"], more].concat())
     };
     assert!(install(1, &["--new-cluster", "--dry-run"]).contains("ProtectSystem=strict"));
-    computer.shell(1, "test ! -e /usr/local/bin/icefield");
+    workstation.shell(1, "test ! -e /usr/local/bin/icefield");
     install(1, &["--new-cluster", "--yes"]);
     install(2, &["--yes"]);
     assert!(install(2, &[]).contains("is already a node"));
     assert_eq!(
-        computer.shell(
+        workstation.shell(
             1,
             "stat -c %U /proc/$(systemctl show -P MainPID icefield-server); ls /run | grep first-start || true"
         ),
@@ -256,14 +256,14 @@ fn machines_join_by_credentials_and_are_installed_and_upgraded_by_ssh() {
     let before = processes();
 
     let upgrade = |to| operator(&["cluster", "upgrade", "--to", to, "--yes", "--healthy-for=2s", "--deadline=120s"]);
-    let installed = |number| computer.shell(number, "cat /usr/local/bin/icefield");
-    computer.version("second", "# second");
+    let installed = |number| workstation.shell(number, "cat /usr/local/bin/icefield");
+    workstation.version("second", "# second");
     let outcome = upgrade("second");
     assert!(outcome.code == Some(0) && outcome.stdout.contains("2 machines upgraded"), "{outcome:#?}");
     assert!(upgrade("second").stdout.contains("2 already up to date"));
     assert_eq!(processes(), before, "replicas keep running");
 
-    computer.version("broken", r#"[ "$1" = agent ] && [ "$(uname -n)" = web-2 ] && exit 1 # broken"#);
+    workstation.version("broken", r#"[ "$1" = agent ] && [ "$(uname -n)" = web-2 ] && exit 1 # broken"#);
     let outcome = upgrade("broken");
     assert!(outcome.code == Some(3) && outcome.stdout.contains("web-2 is rolled back"), "{outcome:#?}");
     assert!(installed(2).contains("second") && installed(1).contains("broken"), "the only server cannot go back");
@@ -274,7 +274,7 @@ fn machines_join_by_credentials_and_are_installed_and_upgraded_by_ssh() {
         let answer: Value = serde_json::from_str(&operator(&["cluster", "member", "list", "--json"]).stdout).unwrap_or_default();
         answer["servers"][1]["voter"] == true && answer["servers"][1]["reachable"] == true
     });
-    computer.version("no-server", r#"[ "$1" = server ] && exit 1 # no-server"#);
+    workstation.version("no-server", r#"[ "$1" = server ] && exit 1 # no-server"#);
     let outcome = upgrade("no-server");
     assert!(outcome.code == Some(3) && outcome.stdout.matches("is rolled back").count() == 1, "{outcome:#?}");
     assert!((1..=2).all(|number| !installed(number).contains("no-server")));

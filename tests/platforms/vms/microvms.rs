@@ -53,7 +53,7 @@ fn an_image_in_qemu_conforms() {
     let mut node = node(51);
     node.join(&[]);
     let run = format!("container(archive(\"image.tar\"), {COMMAND}, isolation = \"vm\")");
-    conform(&mut node, &Subject { run: &run, memory: 160, reports_end: true, has_limits: true });
+    conform(&mut node, &Subject { run: &run, memory: 160, reports_exit: true, has_limits: true });
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn a_kernel_with_a_root_in_qemu_conforms() {
     let mut node = node(52);
     node.join(&[]);
     let run = "microvm(kernel = \"kernel\", initrd = \"initrd\", root = directory(\"root\"))";
-    conform(&mut node, &Subject { run, memory: 160, reports_end: false, has_limits: false });
+    conform(&mut node, &Subject { run, memory: 160, reports_exit: false, has_limits: false });
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn a_kernel_with_a_root_in_firecracker_conforms() {
     node.open_tun();
     node.join(&[]);
     let run = "microvm(kernel = \"vmlinux\", initrd = \"initrd\", root = directory(\"root\"), vmm = \"firecracker\")";
-    conform(&mut node, &Subject { run, memory: 160, reports_end: false, has_limits: false });
+    conform(&mut node, &Subject { run, memory: 160, reports_exit: false, has_limits: false });
 }
 
 const FAILURES: &str = r#"
@@ -122,7 +122,7 @@ fn boot_failures_are_explained_and_snapshot_clones_are_unique() {
     assert!(now.abs_diff(first[2].parse().unwrap()) < 300, "{first:?}");
     node.declare("");
     node.apply(&[]);
-    node.await_nothing_left();
+    node.wait_for_cleanup();
 }
 
 /// Plays the function of nixpkgs that evaluates modules. Its system is a script from the store, and it only parses Icefield's module.

@@ -3,7 +3,7 @@ use std::process::{Child, Command, Stdio};
 
 use icefield_lab::require;
 
-use super::{Entrance, declare};
+use super::{Ingress, declare};
 use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment, kill};
 
@@ -24,12 +24,12 @@ fn a_certificate_from_a_secret_is_replaced_without_a_restart() {
     let environment = TestEnvironment::new();
     let starlark = r#"gateway("public", http = dynamic(), https = dynamic(), tls = secret("site"), routes = [route("a.test", to = "web")])"#;
     let cluster = DevCluster::start(&environment, &declare(&environment, starlark), None);
-    let gateways = Entrance::all(&cluster, "public");
+    let gateways = Ingress::all(&cluster, "public");
     let cause = "no PEM certificate found";
     wait_for("the condition", || environment.ok(["status"]).contains(cause));
     for name in ["first", "second"] {
         let certificate = self_signed(&environment, name, "DNS:a.test");
-        let is_served = |gateway: &Entrance| gateway.curl("https://a.test/", &["--cacert", &certificate]).status == 200;
+        let is_served = |gateway: &Ingress| gateway.curl("https://a.test/", &["--cacert", &certificate]).status == 200;
         assert!(!gateways.iter().any(is_served));
         let both =
             ["crt", "key"].map(|end| std::fs::read_to_string(environment.path(&format!("{name}.{end}"))).unwrap());
@@ -50,7 +50,7 @@ fn a_certificate_from_a_secret_is_replaced_without_a_restart() {
         refused.code == Some(1) && refused.stderr.contains("does not match the first certificate"),
         "{refused:#?}"
     );
-    assert_eq!(Entrance::of(&cluster, "public").replica["pid"], gateways[0].replica["pid"]);
+    assert_eq!(Ingress::of(&cluster, "public").replica["pid"], gateways[0].replica["pid"]);
     cluster.stop();
 }
 
@@ -121,10 +121,10 @@ site("elsewhere", "four.test", "http")"#
     let cluster = DevCluster::start(&environment, &declare(&environment, &starlark), None);
     let events = || environment.ok(["events", "--kind", "trust"]);
     for (name, host) in [("by-http", "one.localhost"), ("by-tls", "two.localhost"), ("by-dns", "www.three.test")] {
-        let gateways = Entrance::all(&cluster, name);
+        let gateways = Ingress::all(&cluster, name);
         assert_eq!(gateways.len(), 2);
         let is_served =
-            |gateway: &Entrance| gateway.curl(&format!("https://{host}/"), &["--cacert", &root]).status == 200;
+            |gateway: &Ingress| gateway.curl(&format!("https://{host}/"), &["--cacert", &root]).status == 200;
         wait_for(host, || {
             assert!(
                 events().lines().all(|line| !line.contains("cannot obtain a certificate") || line.contains("four.test")),

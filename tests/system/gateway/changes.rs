@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use icefield_lab::require;
 
-use super::{Entrance, StopOnDrop, declare, talk};
+use super::{Ingress, StopOnDrop, declare, talk};
 use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment, all_healthy, kill, service};
 
@@ -16,7 +16,7 @@ const GATEWAY: &str = r#"gateway("public", on = {"role": "edge"}, http = dynamic
 
 /// Sends requests until `stop`, and never repeats one. It opens another connection only if a response says so, or after ten requests.
 /// Returns the number of requests, or the first failure.
-fn visit(gateway: &Entrance, stop: &AtomicBool) -> std::io::Result<usize> {
+fn visit(gateway: &Ingress, stop: &AtomicBool) -> std::io::Result<usize> {
     let mut count = 0;
     while !stop.load(Relaxed) {
         let mut stream = BufReader::new(TcpStream::connect(gateway.at("http"))?);
@@ -48,7 +48,7 @@ fn no_request_fails_while_routes_replicas_and_the_proxy_change() {
     let environment = TestEnvironment::new();
     let file = declare(&environment, GATEWAY);
     let cluster = DevCluster::start(&environment, &file, None);
-    let gateway = Entrance::of(&cluster, "public");
+    let gateway = Ingress::of(&cluster, "public");
     let apply = |variable: &str| environment.ok(["apply", file.to_str().unwrap(), "--yes", "-D", variable]);
     let says = |name: &str| gateway.curl("http://a.test/", &[]).body.contains(&format!(r#""name": "{name}""#));
     wait_for("the services", || says("web") && gateway.curl("http://a.test/socket", &["-I"]).status != 503);
@@ -94,7 +94,7 @@ fn no_request_fails_while_routes_replicas_and_the_proxy_change() {
     assert!(Command::new("kill").args(["-STOP", &hung.to_string()]).status().unwrap().success());
     wait_for("the end of a worker that hangs", || !gateway.workers().contains(&hung));
     assert!(says("next"));
-    assert_eq!(Entrance::of(&cluster, "public").replica["pid"], gateway.replica["pid"]);
+    assert_eq!(Ingress::of(&cluster, "public").replica["pid"], gateway.replica["pid"]);
     cluster.stop();
 }
 
@@ -105,7 +105,7 @@ fn requests_stay_in_their_zone_until_its_replica_fails_and_come_back() {
     let starlark = r#"backend("both", replicas = 2, spread = [spread("node")])
 gateway("public", on = {"role": "edge"}, http = dynamic(), routes = [route("a.test", to = "both")])"#;
     let cluster = DevCluster::start(&environment, &declare(&environment, starlark), None);
-    let gateway = Entrance::of(&cluster, "public");
+    let gateway = Ingress::of(&cluster, "public");
     let at_the_edge = |path: &str| {
         let request = format!("GET {path} HTTP/1.1\r\nHost: a.test\r\nConnection: close\r\n\r\n");
         (0..30).filter(|_| talk(&mut gateway.connect("http"), &request, "\0").ends_with("edge")).count()

@@ -7,7 +7,7 @@ use icefield_lab::require;
 use serde_json::{Value, json};
 
 use super::routes::ROUTES;
-use super::{Entrance, declare, talk};
+use super::{Ingress, declare, talk};
 use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment};
 
@@ -61,7 +61,7 @@ const REQUESTS: &[(&str, &[&str])] = &[
 ];
 
 /// Returns what a client and a service can see of a request, except the words of a proxy's own refusals.
-fn observe(proxy: &Entrance, url: &str, options: &[&str]) -> Value {
+fn observe(proxy: &Ingress, url: &str, options: &[&str]) -> Value {
     let answer = proxy.curl(url, options);
     let is_refusal = answer.status >= 300 && !answer.body.contains("Back soon");
     let is_compared = |line: &&str| {
@@ -109,11 +109,11 @@ fn envoy_matches_the_builtin_proxy_and_receives_updates() {
     assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
 
     // Both have the same ports, at the addresses of two nodes.
-    let own = Entrance::of(&cluster, "public");
+    let own = Ingress::of(&cluster, "public");
     let inner =
         cluster.status()["nodes"].as_array().unwrap().iter().find(|node| node["name"] == "inner").unwrap()["address"]
             .clone();
-    let other = Entrance { address: inner.as_str().unwrap().into(), replica: own.replica.clone() };
+    let other = Ingress { address: inner.as_str().unwrap().into(), replica: own.replica.clone() };
     let xds = ["cluster", "xds", "public", "--address", &other.address, "--listen", &format!("{}:7800", other.address)];
     environment.write("bootstrap.json", &environment.ok([&xds[..], &["--bootstrap"]].concat()));
     let server = Running(environment.command().args(xds).spawn().unwrap());
@@ -145,7 +145,7 @@ fn envoy_matches_the_builtin_proxy_and_receives_updates() {
     cluster.stop();
 }
 
-fn streams(envoy: &Entrance) {
+fn streams(envoy: &Ingress) {
     assert_eq!(talk(&mut envoy.websocket(), "hello\n", "\n"), "HELLO\n");
     for host in ["a.test:80:80", "a.test..", "u@a.test", "a%2etest", "a.test,b"] {
         let answer = talk(&mut envoy.connect("http"), &format!("GET / HTTP/1.1\r\nHost: {host}\r\n\r\n"), "\r\n");

@@ -3,7 +3,7 @@ use std::net::TcpStream;
 
 use icefield_lab::require;
 
-use super::{Entrance, declare, talk};
+use super::{Ingress, declare, talk};
 use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment};
 
@@ -14,7 +14,7 @@ fn malicious_clients_and_upstreams_do_not_affect_others() {
     let starlark = r#"gateway("public", on = {"role": "edge"}, http = dynamic(), connections = 200, routes = [
     route("a.test", to = "web"), route("a.test/admin/*", to = "web", allow = [])])"#;
     let cluster = DevCluster::start(&environment, &declare(&environment, starlark), None);
-    let gateway = Entrance::of(&cluster, "public");
+    let gateway = Ingress::of(&cluster, "public");
     let is_served = || gateway.curl("http://a.test/", &["--interface", "127.8.8.8"]).status == 200;
     wait_for("the service", is_served);
     let mut slow = gateway.connect("http");
@@ -49,7 +49,7 @@ fn clients_that_fill_the_memory_are_evicted_and_the_others_stay() {
     let environment = TestEnvironment::new();
     let starlark = r#"gateway("public", on = {"role": "edge"}, http = dynamic(), memory = "60MiB", routes = [route("a.test", to = "web")])"#;
     let cluster = DevCluster::start(&environment, &declare(&environment, starlark), None);
-    let gateway = Entrance::of(&cluster, "public");
+    let gateway = Ingress::of(&cluster, "public");
     wait_for("the service", || gateway.curl("http://a.test/", &[]).status == 200);
     let mut bystander = gateway.websocket();
     // Together, these unfinished heads are 60 MB. They stay until the first is cut off, because the gateway may be slow to read them.
@@ -77,7 +77,7 @@ fn poisoned_upstream_connections_fail_no_other_request() {
     let starlark =
         r#"gateway("public", on = {"role": "edge"}, http = dynamic(), routes = [route("a.test", to = "api")])"#;
     let cluster = DevCluster::start(&environment, &declare(&environment, starlark), None);
-    let gateway = Entrance::of(&cluster, "public");
+    let gateway = Ingress::of(&cluster, "public");
     wait_for("the service", || gateway.curl("http://a.test/", &[]).status == 200);
 
     assert_eq!(gateway.curl("http://a.test/late-body", &["--head"]).status, 200);
@@ -99,7 +99,7 @@ fn poisoned_upstream_connections_fail_no_other_request() {
     cluster.stop();
 }
 
-fn smuggling(gateway: &Entrance) {
+fn smuggling(gateway: &Ingress) {
     let hidden = "GET /admin/x HTTP/1.1\r\nHost: a.test\r\n\r\n";
     let length = hidden.len();
     for (lengths, body) in [
@@ -126,7 +126,7 @@ fn smuggling(gateway: &Entrance) {
 }
 
 /// Opens streams of HTTP/2 and resets each at once, until the gateway ends the connection.
-fn resets(gateway: &Entrance) {
+fn resets(gateway: &Ingress) {
     let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
         [&[0, 0, payload.len() as u8, kind, flags], &stream.to_be_bytes()[..], payload].concat()
     };

@@ -45,14 +45,14 @@ impl Drop for StopOnDrop<'_> {
 }
 
 /// One replica, usually of a gateway.
-pub(crate) struct Entrance {
+pub(crate) struct Ingress {
     address: String,
     pub(crate) replica: Value,
 }
 
 /// The response that curl has got.
 #[derive(Debug)]
-struct Answer {
+struct HttpResponse {
     /// The status; 0 if there was no response.
     status: u16,
     /// The head, in small letters.
@@ -60,7 +60,7 @@ struct Answer {
     body: String,
 }
 
-impl Entrance {
+impl Ingress {
     pub(crate) fn all(cluster: &DevCluster<'_>, name: &str) -> Vec<Self> {
         let status = cluster.status();
         let one = |replica: &Value| {
@@ -96,7 +96,7 @@ impl Entrance {
     }
 
     /// Asks for `url`, whose host name leads to this replica.
-    fn curl(&self, url: &str, options: &[&str]) -> Answer {
+    fn curl(&self, url: &str, options: &[&str]) -> HttpResponse {
         let target = format!("::{}", self.at(url.split_once(':').unwrap().0));
         let mut curl = Command::new("curl");
         curl.args([
@@ -115,7 +115,7 @@ impl Entrance {
         let text = String::from_utf8_lossy(&curl.args(options).output().unwrap().stdout).into_owned();
         let (head, body) = text.split_once("\r\n\r\n").unwrap_or_default();
         let status = head.split(' ').nth(1).map_or(0, |status| status.parse().unwrap());
-        Answer { status, head: head.to_lowercase(), body: body.into() }
+        HttpResponse { status, head: head.to_lowercase(), body: body.into() }
     }
 
     fn connect(&self, port: &str) -> TcpStream {
@@ -137,7 +137,7 @@ impl Entrance {
     }
 }
 
-impl Answer {
+impl HttpResponse {
     /// Returns the request as the service has seen it.
     #[track_caller]
     fn seen(&self) -> Value {

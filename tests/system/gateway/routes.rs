@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use icefield_lab::require;
 
-use super::{Entrance, declare, talk};
+use super::{Ingress, declare, talk};
 use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment, example};
 
@@ -32,8 +32,8 @@ fn requests_are_routed_to_the_matching_service() {
     require::programs(&["curl", "openssl"]);
     let environment = TestEnvironment::new();
     let cluster = DevCluster::start(&environment, &declare(&environment, ROUTES), None);
-    assert_eq!(Entrance::all(&cluster, "public").len(), 1);
-    let gateway = Entrance::of(&cluster, "public");
+    assert_eq!(Ingress::all(&cluster, "public").len(), 1);
+    let gateway = Ingress::of(&cluster, "public");
     wait_for("the services", || {
         ["http://a.test/", "http://a.test/api/"].iter().all(|url| gateway.curl(url, &[]).status == 200)
     });
@@ -50,7 +50,7 @@ fn requests_are_routed_to_the_matching_service() {
     cluster.stop();
 }
 
-fn protocols(gateway: &Entrance) {
+fn protocols(gateway: &Ingress) {
     for (scheme, option, version) in [
         ("http", "--http1.1", "http/1.1"),
         ("http", "--http2-prior-knowledge", "http/2"),
@@ -87,7 +87,7 @@ fn protocols(gateway: &Entrance) {
     assert_eq!(names.len(), 2);
 }
 
-fn direct_responses(gateway: &Entrance) {
+fn direct_responses(gateway: &Ingress) {
     let moved = gateway.curl("http://www.a.test/x?y", &[]);
     assert!(moved.status == 301 && moved.head.contains("location: https://a.test/x?y"), "{moved:?}");
     let page = gateway.curl("http://off.test/", &[]);
@@ -99,7 +99,7 @@ fn direct_responses(gateway: &Entrance) {
     assert!(head.head.contains("content-length: 11") && head.body == "0", "{head:?}");
 }
 
-fn limits(environment: &TestEnvironment, gateway: &Entrance) {
+fn limits(environment: &TestEnvironment, gateway: &Ingress) {
     let status = |url: &str, options: &[&str]| gateway.curl(url, options).status;
     let large = "x".repeat(1_025);
     assert_eq!(status("http://a.test/api/", &["-d", &large[1..]]), 200);
@@ -120,7 +120,7 @@ fn limits(environment: &TestEnvironment, gateway: &Entrance) {
     assert_eq!(status("http://office.test/", &["--interface", "127.9.9.9", "-H", "X-Forwarded-For: 127.0.0.1"]), 403);
 }
 
-fn logins(environment: &TestEnvironment, gateway: &Entrance) {
+fn logins(environment: &TestEnvironment, gateway: &Ingress) {
     let admin = |login: &str| gateway.curl("http://a.test/admin/x", &["-u", login]);
     let users = environment.write("users", "anna:one\nben:two\n");
     environment.ok(["secret", "set", "staff", "--file", users.to_str().unwrap()]);
@@ -143,7 +143,7 @@ fn logins(environment: &TestEnvironment, gateway: &Entrance) {
     assert!(seen["headers"]["x-user"] == "anna" && seen["headers"]["x_user"].is_null() && seen["body"] == 3, "{seen}");
 }
 
-fn streams(gateway: &Entrance) {
+fn streams(gateway: &Ingress) {
     assert_eq!(talk(&mut gateway.websocket(), "hello\n", "\n"), "HELLO\n");
     let events = talk(
         &mut gateway.connect("http"),
@@ -172,7 +172,7 @@ service("rpc", run = exec(["/usr/sbin/nghttpd", "--no-tls", "--echo-upload", "--
     ports = {"rpc": dynamic()}, health = tcp("rpc"))
 gateway("public", http = dynamic(), https = dynamic(), tls = "self-signed", routes = [route("/*", to = "rpc")])"#;
     let cluster = DevCluster::start(&environment, &declare(&environment, starlark), None);
-    let url = format!("https://{}/shop.Orders/Place", Entrance::of(&cluster, "public").at("https"));
+    let url = format!("https://{}/shop.Orders/Place", Ingress::of(&cluster, "public").at("https"));
     let message = environment.write("message", &"an order ".repeat(100_000));
     let mut said = String::new();
     wait_for("an answer", || {
@@ -192,7 +192,7 @@ fn the_shop_is_reached_by_name_over_https() {
     let cluster = DevCluster::running_already(&environment);
     let said = environment.ok(["dev", example("shop").to_str().unwrap(), "--detach", "-D", "site=shop.example.com"]);
     assert!(said.contains("https://shop.example.com:8443/"), "{said}");
-    let gateway = Entrance::of(&cluster, "public");
+    let gateway = Ingress::of(&cluster, "public");
     wait_for("the shop", || gateway.curl("https://shop.example.com/", &["-k"]).body.contains("The Icefield Shop"));
     let plain = gateway.curl("http://shop.example.com/orders?a", &[]);
     assert!(

@@ -13,7 +13,7 @@ use crate::common::secure::{SecureCluster, wait_for};
 use crate::common::{get, kill, output, service};
 
 /// The host of the server and of this test.
-const STRANGER: u16 = 3;
+const OUTSIDER: u16 = 3;
 
 fn start_agent(cluster: &mut SecureCluster, hosts: &Hosts, node: u16, more: &[&str]) {
     let name = format!("n{node}");
@@ -113,9 +113,9 @@ fn impostors_fail(cluster: &SecureCluster, hosts: &Hosts, db: &str, seen: &Value
 fn traffic_is_encrypted_and_the_mesh_cannot_be_bypassed() {
     require::root();
     require::programs(&["ip", "nft"]);
-    let hosts = Hosts::new(STRANGER).expect("cannot create network namespaces");
-    Hosts::enter(&hosts.namespace(STRANGER)).unwrap();
-    let mut cluster = SecureCluster::start_at(Hosts::address(STRANGER));
+    let hosts = Hosts::new(OUTSIDER).expect("cannot create network namespaces");
+    Hosts::enter(&hosts.namespace(OUTSIDER)).unwrap();
+    let mut cluster = SecureCluster::start_at(Hosts::address(OUTSIDER));
     for node in [1, 2] {
         let token = cluster.token(&["auth", "join-token", "create"]);
         start_agent(&mut cluster, &hosts, node, &["--join", &token]);
@@ -194,9 +194,9 @@ allow("web", to = "api")
 #[test]
 fn containers_on_a_bridge_are_identified_and_isolated() {
     require::programs(&["podman", "/bin/busybox"]);
-    let hosts = Hosts::new(STRANGER).expect("cannot create network namespaces");
-    Hosts::enter(&hosts.namespace(STRANGER)).unwrap();
-    let mut cluster = SecureCluster::start_at(Hosts::address(STRANGER));
+    let hosts = Hosts::new(OUTSIDER).expect("cannot create network namespaces");
+    Hosts::enter(&hosts.namespace(OUTSIDER)).unwrap();
+    let mut cluster = SecureCluster::start_at(Hosts::address(OUTSIDER));
     let token = cluster.token(&["auth", "join-token", "create"]);
     start_agent(&mut cluster, &hosts, 1, &["--join", &token]);
     TestImage::busybox().write_archive(&cluster.environment.path("image.tar"));

@@ -25,7 +25,7 @@ fn node(number: u8) -> Node {
 #[test]
 fn nixos_containers_conform() {
     let run = r#"nixos([nix_file("script.nix")])"#;
-    conform(&mut node(40), &Subject { run, memory: 96, reports_end: true, has_limits: true });
+    conform(&mut node(40), &Subject { run, memory: 96, reports_exit: true, has_limits: true });
 }
 
 const SHOP: &str = r#"
@@ -87,5 +87,5 @@ fn postgresql_and_nginx_keep_their_state_and_a_failed_unit_is_unhealthy() {
     assert_has(text(&failed["message"]), &["failed units: nginx.service"]);
     node.declare("");
     node.apply(&[]);
-    node.await_nothing_left();
+    node.wait_for_cleanup();
 }

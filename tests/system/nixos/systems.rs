@@ -38,7 +38,7 @@ fn apply_builds_a_system_and_rolls_it_out_through_the_clusters_cache() {
     cluster.environment.write("shop/icefield.star", FILE);
     cluster.nixos_agent("n1", &[]);
     cluster.nixos_agent("n2", &[]);
-    cluster.until_heard(&["n1", "n2"]);
+    cluster.wait_for_heartbeat(&["n1", "n2"]);
     let environment = &cluster.environment;
     let installed = || {
         ["n1", "n2"].map(|node| {

@@ -47,7 +47,7 @@ fn start(address: &str) -> (SecureCluster, Helper) {
     let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     let direct = cluster.address("direct");
     cluster.agent("n1", &["s1"], &["--join", &token, "--metrics", &direct]);
-    cluster.until_heard(&["n1"]);
+    cluster.wait_for_heartbeat(&["n1"]);
     cluster.until("two servers", &["cluster", "member", "list", "--json"], |answer| answer["servers"][1]["voter"] == true);
     let environment = &cluster.environment;
     let fleet = format!("cluster(\"c\")\ntelemetry(prometheus = prometheus(\"http://{address}\"))");

@@ -42,12 +42,12 @@ impl Drop for Forge {
 }
 
 /// A followed branch with its webhook.
-struct Following<'a> {
+struct GitOpsFixture<'a> {
     cluster: &'a DevCluster<'a>,
     hook: String,
 }
 
-impl<'a> Following<'a> {
+impl<'a> GitOpsFixture<'a> {
     /// Follows a branch so rarely that only the webhook starts rounds.
     fn begin(cluster: &'a DevCluster<'a>, url: &str, more: &[&str]) -> Self {
         let said = cluster.environment.ok([&["gitops", url, "--interval", "1h"], more].concat());
@@ -83,7 +83,7 @@ fn a_gitops_source_is_applied_and_its_drift_healed_or_proposed() {
     let forge = Forge::start(&anna);
     let web = |field: &str| service(&cluster.status(), "shop/web")[field].clone();
     anna.commit(&[("deploy/icefield.star", &declaring("one"))]);
-    let following = Following::begin(&cluster, &forge.url, &["-s", "shop", "--directory", "deploy"]);
+    let following = GitOpsFixture::begin(&cluster, &forge.url, &["-s", "shop", "--directory", "deploy"]);
     assert_eq!(web("healthy"), 1);
     assert_eq!(request(&format!("{}0", following.hook), "POST", "").0, 404);
 
@@ -118,7 +118,7 @@ fn a_gitops_source_is_applied_and_its_drift_healed_or_proposed() {
     assert_eq!(following.report()["applied"], two.as_str());
 
     anna.ok(&["reset", "-q", "--hard", &two]);
-    let following = Following::begin(
+    let following = GitOpsFixture::begin(
         &cluster,
         &forge.url,
         &["-s", "shop", "--directory", "deploy", "--drift", "report", "--review", "proposed"],
@@ -154,7 +154,7 @@ service("web", run = exec(["sleep", "1000"]), update = rolling(healthy_for = "0s
     memory = auto(start = "512MiB", mode = "recommend", day = "10s"), replicas = auto(min = 2, max = 3, mode = "recommend", day = "10s"))
 "#;
     anna.commit(&[("icefield.star", text)]);
-    let following = Following::begin(&cluster, &forge.url, &["--review", "proposed"]);
+    let following = GitOpsFixture::begin(&cluster, &forge.url, &["--review", "proposed"]);
     wait_for("both proposals", || {
         std::thread::sleep(std::time::Duration::from_secs(1));
         following.round("in-sync").contains("proposes 2 changes")
@@ -196,7 +196,7 @@ fn every_new_commit_of_the_fleet_must_be_signed() {
         anna.ok(&["rev-parse", "HEAD"])
     };
     let first = commit("one", Some(&anna));
-    let following = Following::begin(&cluster, &forge.url, &["--signer", &anna.public_key()]);
+    let following = GitOpsFixture::begin(&cluster, &forge.url, &["--signer", &anna.public_key()]);
     let second = commit("two", Some(&anna));
     following.round("in-sync");
     for key in [None, Some(&eve)] {
@@ -222,7 +222,7 @@ fn every_new_commit_of_the_fleet_must_be_signed() {
             .env("GNUPGHOME", keyring.path()),
     );
     gpg("gpgconf --kill gpg-agent");
-    let following = Following::begin(&cluster, &forge.url, &["--signer", "anna.asc", "--signer", &eve.public_key()]);
+    let following = GitOpsFixture::begin(&cluster, &forge.url, &["--signer", "anna.asc", "--signer", &eve.public_key()]);
     assert_eq!(following.report()["outcome"], "in-sync");
     commit("former key", Some(&anna));
     assert_has(&following.round("failed"), &["is not signed"]);
@@ -243,7 +243,7 @@ fn the_digest_of_an_image_is_proposed_for_review() {
         "icefield.star",
         "service(\"idle\", run = container(\"busybox:1.37\", [\"sleep\", \"1000\"], init = True))\n",
     )]);
-    let following = Following::begin(&cluster, &forge.url, &["-s", "shop", "--review", "pins"]);
+    let following = GitOpsFixture::begin(&cluster, &forge.url, &["-s", "shop", "--review", "pins"]);
     assert_has(&anna.ok(&["show", "pins:icefield.star"]), &[&format!("container(\"busybox:1.37@{digest}\", ")]);
     anna.ok(&["merge", "-q", "--ff-only", "pins"]);
     assert_eq!(following.round("in-sync"), "[]");

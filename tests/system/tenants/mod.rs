@@ -61,7 +61,7 @@ impl Fleet {
         agent.args(["--address", &Self::node().to_string(), "--server", &cluster.url("s1")]);
         agent.args(["--join", &cluster.token(&["auth", "join-token", "create"]), "--data"]).arg(cluster.data("n1"));
         cluster.start_process("n1", &mut agent, &BTreeMap::new());
-        cluster.until_heard(&["n1"]);
+        cluster.wait_for_heartbeat(&["n1"]);
         TestImage::busybox().write_archive(&cluster.environment.path("image.tar"));
         let token = |team| (team, cluster.token(&["auth", "token", "create", team, "--role", "deployer", "--namespace", team]));
         let fleet = Self { tokens: ["shop", "bank"].map(token).into(), cluster, hosts };

@@ -48,7 +48,7 @@ fn join(cluster: &mut SecureCluster, node: &str, address: std::net::SocketAddr) 
     let segment = cluster.environment.path(node);
     let segment = segment.join("shm0").display().to_string();
     cluster.agent(node, &["s1"], &["--join", &token, "--chrony", &address.to_string(), "--clockbound", &segment]);
-    cluster.until_heard(&[node]);
+    cluster.wait_for_heartbeat(&[node]);
 }
 
 #[test]

@@ -25,10 +25,10 @@ pub(super) enum Delivery {
 }
 
 /// Makes the bytes of an attack of one family.
-type Make = fn(&mut Random) -> Vec<u8>;
+type Generator = fn(&mut Random) -> Vec<u8>;
 
 /// All families. Attacks on the TLS handshake are in `certificates.rs`.
-const FAMILIES: &[(&str, Make, Delivery)] = &[
+const FAMILIES: &[(&str, Generator, Delivery)] = &[
     ("not HTTP", not_http, Delivery::AtOnce),
     ("malformed head", malformed_head, Delivery::AtOnce),
     ("large head", large_head, Delivery::AtOnce),
@@ -43,9 +43,9 @@ const FAMILIES: &[(&str, Make, Delivery)] = &[
     ("wrong query", wrong_query, Delivery::AtOnce),
     ("wrong key", wrong_key, Delivery::AtOnce),
     ("between servers", between_servers, Delivery::AtOnce),
-    ("foreign page", foreign_page, Delivery::AtOnce),
+    ("foreign page", cross_origin, Delivery::AtOnce),
     ("growing spec", growing_spec, Delivery::AtOnce),
-    ("false heartbeat", false_heartbeat, Delivery::AtOnce),
+    ("false heartbeat", forged_heartbeat, Delivery::AtOnce),
     ("pipelined junk", pipelined, Delivery::AtOnce),
     ("slow sender", slow, Delivery::Slowly),
     ("half-open", half, Delivery::Silently),
@@ -243,7 +243,7 @@ fn between_servers(random: &mut Random) -> Vec<u8> {
 
 /// Requests of other users of the machine, who have no token, and of web pages from elsewhere: by DNS rebinding, or
 /// with a foreign origin.
-fn foreign_page(random: &mut Random) -> Vec<u8> {
+fn cross_origin(random: &mut Random) -> Vec<u8> {
     let token = authorization();
     let lines = match random.below(3) {
         0 => "Host: 127.0.0.1\r\n".to_owned(),
@@ -272,7 +272,7 @@ fn growing_spec(random: &mut Random) -> Vec<u8> {
 
 /// A heartbeat of a compromised node. One field tries to inject lines into files on other machines, to make servers
 /// send requests to another address, or to push other events out of the history.
-fn false_heartbeat(random: &mut Random) -> Vec<u8> {
+fn forged_heartbeat(random: &mut Random) -> Vec<u8> {
     let (field, value) = match random.below(5) {
         0 => ("address", Value::from("127.0.2.66;\n}\nload_module /tmp/evil.so;\n#")),
         1 => ("api", Value::from("http://127.0.0.1:8899/x?")),

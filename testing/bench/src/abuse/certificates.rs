@@ -15,10 +15,10 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use super::AT_ONCE;
+use super::CONCURRENCY;
 use super::legitimate::{RequestStats, repeat};
 use crate::random::Random;
-use crate::secured::Secured;
+use crate::secured::SecureCluster;
 use crate::{Common, Failure};
 
 /// The reactions of a server with TLS.
@@ -41,15 +41,15 @@ impl Certificates {
     }
 
     pub(super) fn met(&self) -> bool {
-        let strangers_kept_out =
+        let intruders_rejected =
             self.outcomes.keys().all(|outcome| !outcome.contains(": 2") && !outcome.contains(": 5"));
-        !self.crashed && self.client.failed == 0 && strangers_kept_out
+        !self.crashed && self.client.failed == 0 && intruders_rejected
     }
 }
 
 /// A client that must not be let in.
 #[derive(Debug, Clone)]
-enum Stranger {
+enum Intruder {
     /// A certificate of a CA that is not the cluster's. It may have expired, too.
     Certificate(&'static str, Credential),
     /// A made-up token.
@@ -60,42 +60,42 @@ enum Stranger {
 
 /// Attacks a server with TLS `requests` times.
 pub(super) async fn measure(common: &Common, requests: usize, random: &mut Random) -> Result<Certificates, Failure> {
-    let mut secured = Secured::start(common, None).await?;
+    let mut secured = SecureCluster::start(common, None).await?;
     let bundle = secured.client().trust().await?.bundle;
     let credentials = credentials()?;
     let over = Arc::new(AtomicBool::new(false));
     let client = secured.client();
-    let customer = repeat(&over, move |_| {
+    let legitimate_client = repeat(&over, move |_| {
         let client = client.clone();
         async move { client.status(None, Duration::ZERO).await.map(drop) }
     });
     let mut outcomes = BTreeMap::new();
     let mut before = 0.0;
     for part in [requests / 10, requests - requests / 10] {
-        let free = Arc::new(Semaphore::new(AT_ONCE));
-        let mut strangers = JoinSet::new();
+        let free = Arc::new(Semaphore::new(CONCURRENCY));
+        let mut intruders = JoinSet::new();
         for _ in 0..part {
             let permit = Arc::clone(&free).acquire_owned().await?;
-            let stranger = match random.below(6) {
-                0 => Stranger::Bytes("junk", random.bytes(64)),
-                1 => Stranger::Bytes("half a handshake", vec![22, 3, 1, 255, 255, 1, 0, 0]),
-                2 => Stranger::Bytes("silence", Vec::new()),
-                3 => Stranger::Token,
+            let intruder = match random.below(6) {
+                0 => Intruder::Bytes("junk", random.bytes(64)),
+                1 => Intruder::Bytes("half a handshake", vec![22, 3, 1, 255, 255, 1, 0, 0]),
+                2 => Intruder::Bytes("silence", Vec::new()),
+                3 => Intruder::Token,
                 _ => {
                     let (name, credential) = &credentials[random.below(credentials.len())];
-                    Stranger::Certificate(name, credential.clone())
+                    Intruder::Certificate(name, credential.clone())
                 }
             };
             let address = secured.address.clone();
             let bundle = bundle.clone();
             let linger = Duration::from_millis(random.below(1_000) as u64);
-            strangers.spawn(async move {
-                let outcome = attack(&address, &bundle, stranger, linger).await;
+            intruders.spawn(async move {
+                let outcome = attack(&address, &bundle, intruder, linger).await;
                 drop(permit);
                 outcome
             });
         }
-        while let Some(outcome) = strangers.join_next().await {
+        while let Some(outcome) = intruders.join_next().await {
             *outcomes.entry(outcome?).or_default() += 1;
         }
         if before == 0.0 {
@@ -103,14 +103,14 @@ pub(super) async fn measure(common: &Common, requests: usize, random: &mut Rando
         }
     }
     over.store(true, Ordering::Relaxed);
-    let client = RequestStats::of(customer.await?);
+    let client = RequestStats::of(legitimate_client.await?);
     let after = secured.settled().await?;
     let memory_before_mib = before;
     let memory_after_mib = after;
     Ok(Certificates { requests, outcomes, crashed: secured.ended(), memory_before_mib, memory_after_mib, client })
 }
 
-async fn attack(address: &str, bundle: &Bundle, stranger: Stranger, linger: Duration) -> String {
+async fn attack(address: &str, bundle: &Bundle, intruder: Intruder, linger: Duration) -> String {
     let url = format!("https://{address}/v1/status");
     let asked = |http: Http, token: Option<&'static str>| async move {
         let mut request = http.client().get(url).timeout(Duration::from_secs(10));
@@ -119,17 +119,17 @@ async fn attack(address: &str, bundle: &Bundle, stranger: Stranger, linger: Dura
         }
         request.send().await.map_or_else(|_| "ended".into(), |answer| answer.status().as_u16().to_string())
     };
-    match stranger {
-        Stranger::Certificate(name, credential) => {
+    match intruder {
+        Intruder::Certificate(name, credential) => {
             let config = client_config(bundle, Some(&credential), ExpectedPeer::Server);
             format!("{name}: {}", asked(Http::new(HttpOptions::default(), Some(config)), None).await)
         }
-        Stranger::Token => {
+        Intruder::Token => {
             let config = client_config(bundle, None, ExpectedPeer::Server);
             let answer = asked(Http::new(HttpOptions::default(), Some(config)), Some("icefield-user.made.up")).await;
             format!("token: {answer}")
         }
-        Stranger::Bytes(name, bytes) => {
+        Intruder::Bytes(name, bytes) => {
             let Ok(mut stream) = TcpStream::connect(address).await else { return format!("{name}: not connected") };
             let written = stream.write_all(&bytes).await;
             tokio::time::sleep(linger).await;

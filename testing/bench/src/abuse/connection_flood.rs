@@ -19,12 +19,12 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::legitimate::{ClientTask, RequestStats, repeat};
-use crate::secured::Secured;
+use crate::secured::SecureCluster;
 use crate::{Common, Failure};
 
 /// The reactions of a server and an agent.
 #[derive(Debug, Serialize)]
-pub(super) struct Crowds {
+pub(super) struct ConnectionFlood {
     seconds: f64,
     /// The server's limit of open files.
     open_files: u32,
@@ -33,7 +33,7 @@ pub(super) struct Crowds {
     /// TCP connections to the agent over which nothing is sent.
     idle_tcp: IdleConnections,
     /// Requests of a user with the role `viewer` who reads none of the responses' bodies, by status.
-    untaken: BTreeMap<u16, usize>,
+    unread: BTreeMap<u16, usize>,
     /// True if a node was declared lost meanwhile; goal: none is.
     node_lost: bool,
     /// The requests of real clients, each over a new connection; goal: none fails.
@@ -54,7 +54,7 @@ struct IdleConnections {
 const OPEN_FILES: u32 = 600;
 const IDLE_HTTP2: usize = 400;
 const IDLE_TCP: usize = 300;
-const UNTAKEN: usize = 400;
+const UNREAD: usize = 400;
 /// The length of the attack. It is longer than an unauthenticated connection may stay open.
 const TIME: Duration = Duration::from_secs(14);
 /// The pause before a closed connection is opened again.
@@ -69,15 +69,15 @@ node("n1", cpu = 2, memory = "1GiB")
 service("web", run = exec(["sh", "-c", "echo hello; exec sleep 1000"]), cpu = "10m", memory = "16MiB")
 "#;
 
-impl Crowds {
+impl ConnectionFlood {
     pub(super) fn met(&self) -> bool {
         !self.node_lost && self.clients.values().all(|stats| stats.failed == 0 && stats.requests > 0)
     }
 }
 
 /// Attacks a server and an agent in all these ways at once.
-pub(super) async fn measure(common: &Common) -> Result<Crowds, Failure> {
-    let mut secured = Secured::start(common, Some(OPEN_FILES)).await?;
+pub(super) async fn measure(common: &Common) -> Result<ConnectionFlood, Failure> {
+    let mut secured = SecureCluster::start(common, Some(OPEN_FILES)).await?;
     let agent: SocketAddr = secured.agent("n1")?.parse()?;
     secured.run(&["apply", &secured.write("icefield.star", FILE)?, "--yes"])?;
     let client = secured.client();
@@ -95,8 +95,8 @@ pub(super) async fn measure(common: &Common) -> Result<Crowds, Failure> {
     let viewer = secured.run(&["auth", "token", "create", "vera", "--role", "viewer"])?;
     let server = secured.address.parse()?;
     let bundle = client.trust().await?.bundle;
-    let taken = take_nothing(server, bundle.clone(), viewer).await;
-    let (untaken, _held) = taken.map_err(|error| -> Failure { error })?;
+    let taken = never_read(server, bundle.clone(), viewer).await;
+    let (unread, _held) = taken.map_err(|error| -> Failure { error })?;
 
     let mut crowd = JoinSet::new();
     let closed = [(); 2].map(|()| Arc::new(AtomicUsize::new(0)));
@@ -125,12 +125,12 @@ pub(super) async fn measure(common: &Common) -> Result<Crowds, Failure> {
     }
     let seconds = began.elapsed().as_secs_f64();
     let [http2, tcp] = closed.map(|closed| closed.load(Ordering::Relaxed));
-    Ok(Crowds {
+    Ok(ConnectionFlood {
         seconds,
         open_files: OPEN_FILES,
         idle_http2: IdleConnections { wanted: IDLE_HTTP2, closed: http2 },
         idle_tcp: IdleConnections { wanted: IDLE_TCP, closed: tcp },
-        untaken,
+        unread,
         node_lost: lost.load(Ordering::Relaxed),
         clients,
     })
@@ -138,7 +138,7 @@ pub(super) async fn measure(common: &Common) -> Result<Crowds, Failure> {
 
 /// Starts the real clients, one of each kind. `lost` becomes true if one of them sees a lost node.
 fn start_clients(
-    secured: &Arc<Secured>,
+    secured: &Arc<SecureCluster>,
     web: &ServiceName,
     over: &Arc<AtomicBool>,
     lost: &Arc<AtomicBool>,
@@ -223,7 +223,7 @@ async fn idle_http2(from: Ipv4Addr, to: SocketAddr, bundle: Bundle) -> Result<()
 
 /// Requests events over HTTP/2 with a flow-control window of 0 bytes, so that the server cannot send any body. Returns
 /// the number of responses by status, and a value that keeps them open.
-async fn take_nothing(
+async fn never_read(
     to: SocketAddr,
     bundle: Bundle,
     token: String,
@@ -231,7 +231,7 @@ async fn take_nothing(
     let mut statuses = BTreeMap::new();
     let mut held = Vec::new();
     let mut connections = JoinSet::new();
-    for _ in 0..UNTAKEN / 200 {
+    for _ in 0..UNREAD / 200 {
         let stream = secure(Ipv4Addr::LOCALHOST, to, &bundle).await?;
         let mut builder = h2::client::Builder::new();
         let (mut requests, connection) = builder.initial_window_size(0).handshake::<_, bytes::Bytes>(stream).await?;

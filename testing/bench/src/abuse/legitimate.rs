@@ -29,15 +29,15 @@ pub(super) struct RequestStats {
 pub(super) type ClientTask = JoinHandle<Vec<(Duration, Option<String>)>>;
 
 /// Real clients: one of each kind for each server.
-pub(super) struct Customers {
+pub(super) struct LegitimateClients {
     over: Arc<AtomicBool>,
     kinds: Vec<(&'static str, Vec<ClientTask>)>,
 }
 
 /// The pause after each request of one client.
-const PAUSE: Duration = Duration::from_millis(25);
+const INTERVAL: Duration = Duration::from_millis(25);
 
-impl Customers {
+impl LegitimateClients {
     pub(super) fn start(addresses: &[String]) -> Result<Self, Failure> {
         let over = Arc::new(AtomicBool::new(false));
         let clients = || addresses.iter().map(|address| client_of([address])).enumerate();
@@ -109,7 +109,7 @@ where
             let began = Instant::now();
             let answer = ask(requests.len()).await;
             requests.push((began.elapsed(), answer.err().map(|error| error.to_string())));
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(INTERVAL).await;
         }
         requests
     })

@@ -16,8 +16,8 @@ use tokio::task::JoinSet;
 
 use self::attacker::Outcome;
 use self::certificates::Certificates;
-use self::connection_flood::Crowds;
-use self::legitimate::{Customers, RequestStats};
+use self::connection_flood::ConnectionFlood;
+use self::legitimate::{LegitimateClients, RequestStats};
 use crate::machine::Machine;
 use crate::random::Random;
 use crate::server_group::ServerGroup;
@@ -48,7 +48,7 @@ pub(crate) struct Abuse {
     /// The reactions of a server with TLS to broken handshakes and unknown certificates.
     certificates: Certificates,
     /// The reactions of a server and an agent to clients that never finish.
-    crowds: Crowds,
+    crowds: ConnectionFlood,
     /// True if all goals are met.
     met: bool,
     /// The fields that miss their goals.
@@ -67,15 +67,15 @@ impl Abuse {
 }
 
 /// The number of attacks under way at a time.
-const AT_ONCE: usize = 64;
+const CONCURRENCY: usize = 64;
 /// The memory in MiB by which a server may grow: for what the allocator keeps, and for the state that the real clients
 /// wrote.
-const MORE_MIB: f64 = 32.0;
+const MAX_GROWTH_MIB: f64 = 32.0;
 
 /// Sends `requests` attacks to a group of servers. The same seed gives the same attacks.
 pub(crate) async fn measure(common: &Common, requests: usize, seed: u64) -> Result<Abuse, Failure> {
     let mut group = ServerGroup::start(common).await?;
-    let customers = Customers::start(&group.addresses)?;
+    let legitimate_clients = LegitimateClients::start(&group.addresses)?;
     let mut random = Random::new(seed);
     let began = Instant::now();
     let mut families: BTreeMap<&'static str, BTreeMap<String, usize>> = BTreeMap::new();
@@ -85,7 +85,7 @@ pub(crate) async fn measure(common: &Common, requests: usize, seed: u64) -> Resu
     let before = memory(&group).await?;
     attack_all(&group, &mut random, requests - first, &mut families).await?;
     let seconds = began.elapsed().as_secs_f64();
-    let clients: BTreeMap<&'static str, RequestStats> = customers.end().await?.into_iter().collect();
+    let clients: BTreeMap<&'static str, RequestStats> = legitimate_clients.end().await?.into_iter().collect();
     let after = memory(&group).await?;
     let crashes = group.ended();
     drop(group);
@@ -100,10 +100,10 @@ pub(crate) async fn measure(common: &Common, requests: usize, seed: u64) -> Resu
     let goals = [
         ("server_errors", server_errors == 0),
         ("crashes", crashes == 0),
-        ("memory_after_mib", growth(&before, &after) <= MORE_MIB),
+        ("memory_after_mib", growth(&before, &after) <= MAX_GROWTH_MIB),
         ("clients", clients.values().all(|stats| stats.failed == 0)),
         ("certificates", certificates.met()),
-        ("certificates.memory_after_mib", certificates.growth_mib() <= MORE_MIB),
+        ("certificates.memory_after_mib", certificates.growth_mib() <= MAX_GROWTH_MIB),
         ("crowds", crowds.met()),
     ];
     let missed: Vec<&str> = goals.into_iter().filter(|(_, is_met)| !is_met).map(|(name, _)| name).collect();
@@ -118,7 +118,7 @@ pub(crate) async fn measure(common: &Common, requests: usize, seed: u64) -> Resu
         crashes,
         memory_before_mib: before,
         memory_after_mib: after,
-        memory_bound_mib: MORE_MIB,
+        memory_bound_mib: MAX_GROWTH_MIB,
         clients,
         met: missed.is_empty(),
         missed,
@@ -134,25 +134,25 @@ async fn attack_all(
     count: usize,
     families: &mut BTreeMap<&'static str, BTreeMap<String, usize>>,
 ) -> Result<(), Failure> {
-    let free = Arc::new(Semaphore::new(AT_ONCE));
-    let mut strangers = JoinSet::new();
+    let free = Arc::new(Semaphore::new(CONCURRENCY));
+    let mut intruders = JoinSet::new();
     for _ in 0..count {
         let permit = Arc::clone(&free).acquire_owned().await?;
         let attack = attack::attack(random);
         let address = group.addresses[random.below(group.addresses.len())].clone();
         let linger = Duration::from_millis(random.below(2_000) as u64);
-        strangers.spawn(async move {
+        intruders.spawn(async move {
             let outcome = attacker::attack(&address, &attack, linger).await;
             drop(permit);
             (attack.family, outcome)
         });
     }
-    while let Some(done) = strangers.join_next().await {
+    while let Some(done) = intruders.join_next().await {
         let (family, outcome) = done?;
         let outcome = match outcome {
-            Outcome::Answered(status) => status.to_string(),
-            Outcome::Ended => "ended".into(),
-            Outcome::NotAnswered => "not answered".into(),
+            Outcome::Responded(status) => status.to_string(),
+            Outcome::Closed => "ended".into(),
+            Outcome::NoResponse => "not answered".into(),
             Outcome::NotConnected => "not connected".into(),
         };
         *families.entry(family).or_default().entry(outcome).or_default() += 1;

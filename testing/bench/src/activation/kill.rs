@@ -48,7 +48,7 @@ pub(crate) fn measure(kills: usize, seed: u64) -> Result<Kills, Failure> {
         .collect::<Result<_, Failure>>()?;
     let mut random = Random::new(seed);
     let began = Instant::now();
-    let mut figure = Kills {
+    let mut report = Kills {
         name: "activation-kill",
         measures: "SIGKILL of the agent, and power cuts, at every step of an activation: always the old or the new system, whole",
         kills: 0,
@@ -61,16 +61,16 @@ pub(crate) fn measure(kills: usize, seed: u64) -> Result<Kills, Failure> {
         machine: Machine::this(),
     };
     let mut asked = 0;
-    while figure.kills < kills {
+    while report.kills < kills {
         asked += 1;
         let old = host.links()?[0].clone();
         let others: Vec<&PathBuf> = systems.values().filter(|system| **system != old).collect();
         let new = (*random.one_of(&others)).clone();
         let attempt = Attempt { host: &host, old: &old, new: &new, asked, well: random.below(2) == 0 };
-        attempt.run(&mut figure, &mut random)?;
+        attempt.run(&mut report, &mut random)?;
     }
-    figure.seconds = began.elapsed().as_secs_f64();
-    Ok(figure)
+    report.seconds = began.elapsed().as_secs_f64();
+    Ok(report)
 }
 
 /// One attempt to change the host from one system to another.
@@ -84,13 +84,13 @@ struct Attempt<'a> {
 
 impl Attempt<'_> {
     /// Runs the attempt to its end, with up to two kills on the way.
-    fn run(&self, figure: &mut Kills, random: &mut Random) -> Result<(), Failure> {
+    fn run(&self, report: &mut Kills, random: &mut Random) -> Result<(), Failure> {
         let began = Instant::now();
         let mut left = 1 + random.below(2);
         loop {
             // Mostly chooses the step that was hit least.
             let steps: Vec<&str> = STEPS.into_iter().filter(|step| self.has(step)).collect();
-            let rarest = steps.iter().min_by_key(|step| figure.by_step.get(**step).copied().unwrap_or_default());
+            let rarest = steps.iter().min_by_key(|step| report.by_step.get(**step).copied().unwrap_or_default());
             let step = if random.below(3) == 0 { random.one_of(&steps) } else { rarest.unwrap_or(&STEPS[0]) };
             let pause = Duration::from_micros(random.below(40_000) as u64);
             let mut agent = self.start()?;
@@ -110,24 +110,24 @@ impl Attempt<'_> {
             };
             if !ended {
                 left -= 1;
-                figure.kills += 1;
-                *figure.by_step.entry(self.step().unwrap_or_default()).or_default() += 1;
+                report.kills += 1;
+                *report.by_step.entry(self.step().unwrap_or_default()).or_default() += 1;
                 agent.kill()?;
                 agent.wait()?;
                 if random.below(3) == 0 {
-                    figure.power_cuts += 1;
+                    report.power_cuts += 1;
                     self.host.lose_power()?;
                 }
-                self.check(figure)?;
+                self.check(report)?;
                 continue;
             }
             let output = agent.wait_with_output()?;
             if !output.status.success() {
                 // The reboot of the machine ended the agent, which starts again.
-                self.check(figure)?;
+                self.check(report)?;
                 continue;
             }
-            return self.conclude(String::from_utf8(output.stdout)?.trim(), figure);
+            return self.conclude(String::from_utf8(output.stdout)?.trim(), report);
         }
     }
 
@@ -160,27 +160,27 @@ impl Attempt<'_> {
         Some(record["step"].as_str()?.to_owned())
     }
 
-    fn check(&self, figure: &mut Kills) -> Result<(), Failure> {
+    fn check(&self, report: &mut Kills) -> Result<(), Failure> {
         if let Some(fault) = self.host.fault(&[self.old, self.new])? {
-            figure.broken.push(format!("attempt {}: {fault}", self.asked));
+            report.broken.push(format!("attempt {}: {fault}", self.asked));
         }
         Ok(())
     }
 
-    fn conclude(&self, end: &str, figure: &mut Kills) -> Result<(), Failure> {
-        self.check(figure)?;
+    fn conclude(&self, end: &str, report: &mut Kills) -> Result<(), Failure> {
+        self.check(report)?;
         let expected = if end == "active" { self.new } else { self.old };
         let links = self.host.links()?;
         if links.iter().any(|link| link != expected) {
-            figure.broken.push(format!("attempt {} is {end}, and there is {links:?}", self.asked));
+            report.broken.push(format!("attempt {} is {end}, and there is {links:?}", self.asked));
         }
         if end == "active" && !self.well {
-            figure.broken.push(format!("attempt {} is active, and nobody confirmed it", self.asked));
+            report.broken.push(format!("attempt {} is active, and nobody confirmed it", self.asked));
         }
         if end == "active" {
-            figure.new += 1
+            report.new += 1
         } else {
-            figure.old += 1
+            report.old += 1
         }
         Ok(())
     }

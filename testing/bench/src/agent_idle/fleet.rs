@@ -29,7 +29,7 @@ service("web",
 "#;
 
 /// The time that a fleet gets to come to rest.
-const CALM: Duration = Duration::from_secs(15);
+const SETTLE_TIME: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Args)]
 pub(crate) struct IdleFleetArguments {
@@ -48,7 +48,7 @@ pub(crate) struct IdleFleetArguments {
 }
 
 #[derive(Debug, Serialize)]
-pub(crate) struct IdleFleetFigures {
+pub(crate) struct IdleFleetReport {
     before: Vec<FleetCost>,
     now: Vec<FleetCost>,
     /// The median of the turns' ratios of `now` to `before`.
@@ -71,7 +71,7 @@ struct FleetCost {
     busiest_server_cpu: f64,
 }
 
-pub(crate) fn measure(common: &Common, arguments: &IdleFleetArguments) -> Result<IdleFleetFigures, Failure> {
+pub(crate) fn measure(common: &Common, arguments: &IdleFleetArguments) -> Result<IdleFleetReport, Failure> {
     let directory = tempfile::tempdir()?;
     let file = directory.path().join("icefield.star");
     let probing = arguments.nodes / 10;
@@ -96,13 +96,13 @@ pub(crate) fn measure(common: &Common, arguments: &IdleFleetArguments) -> Result
         servers_cpu: ratio(|cost| cost.servers_cpu),
         busiest_server_cpu: ratio(|cost| cost.busiest_server_cpu),
     };
-    Ok(IdleFleetFigures { before, now, ratio, machine: Machine::this() })
+    Ok(IdleFleetReport { before, now, ratio, machine: Machine::this() })
 }
 
 /// Runs the fleet in `file` with one build, and measures it for `time`.
 fn cost(binary: &Path, file: &Path, time: Duration) -> Result<FleetCost, Failure> {
     let cluster = DevCluster::without_client(binary.to_owned(), file, Vec::new())?;
-    sleep(CALM);
+    sleep(SETTLE_TIME);
     let processes = cluster.processes()?;
     let pids = |list: &str, prefix: &str| -> Vec<u64> {
         let is_named = |process: &&Value| process["name"].as_str().is_some_and(|name| name.starts_with(prefix));

@@ -28,7 +28,7 @@ pub(crate) struct AgentIdle {
     /// The agent of a node with two replicas, whose health it checks over HTTP once a second each.
     probing: UsageRate,
     /// The CPU time of a thread that wakes up four times a second and does nothing, in percent of one core.
-    naps_cpu_percent: f64,
+    wakeup_baseline_cpu_percent: f64,
     /// The mean of three serf agents, which only track their group's members, measured at the same time.
     #[serde(skip_serializing_if = "Option::is_none")]
     serf: Option<UsageRate>,
@@ -92,7 +92,7 @@ pub(crate) async fn measure(common: &Common, seconds: u64, serf: bool) -> Result
         seconds,
         idle,
         probing,
-        naps_cpu_percent: baseline_cpu as f64 / 1e7 / took,
+        wakeup_baseline_cpu_percent: baseline_cpu as f64 / 1e7 / took,
         serf: group.is_some().then(|| UsageRate::mean(&used[2..])),
         serf_version: group.is_some().then(serf::version).transpose()?,
         goal_cpu_percent: GOAL_CPU,

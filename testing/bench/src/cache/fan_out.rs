@@ -42,7 +42,7 @@ pub(crate) struct FanOut {
 
 /// Lets `nodes` nodes fetch a closure of `mib` MiB at the same time. Each has its own directory and server.
 pub(crate) async fn measure(nodes: usize, mib: usize, directory: &Path) -> Result<FanOut, Failure> {
-    allow_many_files();
+    raise_file_limit();
     let home = tempfile::tempdir_in(directory)?;
     let key = SecretKey::generate("bench-1")?;
     let origin_home = home.path().join("origin");
@@ -161,7 +161,7 @@ pub(crate) async fn counted(to: String) -> Result<(String, Arc<AtomicU64>), Fail
 }
 
 /// Raises the limit of open files, since each node has some connections and both ends are in this process.
-fn allow_many_files() {
+fn raise_file_limit() {
     use rustix::process::{Resource, getrlimit, setrlimit};
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;

@@ -45,11 +45,11 @@ impl SamplePath {
 
 /// Returns random data in which every piece occurs `ratio` times in a row.
 pub(crate) fn contents(seed: u64, size: usize, ratio: usize) -> Vec<u8> {
-    const PIECE: usize = 4096;
+    const CHUNK_SIZE: usize = 4096;
     let mut random = Random::new(seed);
-    let mut contents = Vec::with_capacity(size + PIECE * ratio);
+    let mut contents = Vec::with_capacity(size + CHUNK_SIZE * ratio);
     while contents.len() < size {
-        let piece: Vec<u8> = (0..PIECE / 8).flat_map(|_| random.next().to_le_bytes()).collect();
+        let piece: Vec<u8> = (0..CHUNK_SIZE / 8).flat_map(|_| random.next().to_le_bytes()).collect();
         for _ in 0..ratio {
             contents.extend_from_slice(&piece);
         }

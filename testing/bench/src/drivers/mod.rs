@@ -12,7 +12,7 @@ use clap::Subcommand;
 use crate::{Common, Failure, print};
 
 #[derive(Debug, Subcommand)]
-pub(crate) enum DriverFigure {
+pub(crate) enum DriverBenchmark {
     /// Starts and ends of containers: goals a median at most 20 ms above `podman run -d`, each exit among 200 known
     /// within 300 ms, and a closure started in 0.5 s without an image. Needs `podman`, `nix` and a static BusyBox
     ContainerStart(container::ContainerArguments),
@@ -25,10 +25,10 @@ pub(crate) enum DriverFigure {
 }
 
 /// Measures a figure and prints it.
-pub(crate) fn run(common: &Common, figure: &DriverFigure) -> Result<(), Failure> {
-    match figure {
-        DriverFigure::ContainerStart(arguments) => print(common, &container::measure(common, *arguments)?),
-        DriverFigure::MicrovmStart(arguments) => print(common, &microvm::measure(common, arguments)?),
-        DriverFigure::Adopt(arguments) => print(common, &adopt::measure(common, arguments)?),
+pub(crate) fn run(common: &Common, benchmark: &DriverBenchmark) -> Result<(), Failure> {
+    match benchmark {
+        DriverBenchmark::ContainerStart(arguments) => print(common, &container::measure(common, *arguments)?),
+        DriverBenchmark::MicrovmStart(arguments) => print(common, &microvm::measure(common, arguments)?),
+        DriverBenchmark::Adopt(arguments) => print(common, &adopt::measure(common, arguments)?),
     }
 }

@@ -36,7 +36,7 @@ pub(crate) struct Failover {
     #[serde(flatten)]
     times: Times,
     /// The short cuts after which replicas were taken back, and those after which one ran in another process.
-    taken_back: usize,
+    readopted: usize,
     disturbed_by_short_cuts: usize,
     /// The evacuations and losses of nodes during the stalls, and the replicas that then ran in another process.
     false_alarms: usize,
@@ -78,7 +78,7 @@ pub(crate) fn measure(
     let measures = "a node's cable is pulled, until its replicas are healthy on other nodes";
     Ok(Failover {
         times: Times::new("failover", measures, Duration::from_secs(1), times),
-        taken_back: events(&fleet, "reachable again")?,
+        readopted: events(&fleet, "reachable again")?,
         disturbed_by_short_cuts,
         false_alarms,
         disturbed_by_stalls,

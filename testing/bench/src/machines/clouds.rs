@@ -23,7 +23,7 @@ pool("web", count = var("count", default = 1), join = kubernetes("k8s:6443", tok
 "#;
 
 #[derive(Debug, Serialize)]
-pub(super) struct CloudFigures {
+pub(super) struct CloudReport {
     /// The time of `compile --target terraform` into a new directory.
     files: TimeStatistics,
     /// The time of `machine plan` while no machine exists.
@@ -36,7 +36,7 @@ pub(super) struct CloudFigures {
     one_less: (f64, usize),
 }
 
-pub(super) fn measure(common: &Common, terraform: &Path, count: u32) -> Result<CloudFigures, Failure> {
+pub(super) fn measure(common: &Common, terraform: &Path, count: u32) -> Result<CloudReport, Failure> {
     let directory = tempfile::tempdir()?;
     let directory = directory.path();
     let binary = std::path::absolute(binary(common)?)?;
@@ -72,7 +72,7 @@ pub(super) fn measure(common: &Common, terraform: &Path, count: u32) -> Result<C
     let apply_seconds = icefield(&["machine", "apply", "--yes"], count)?.0.as_secs_f64();
     let (time, plan) = icefield(&["machine", "plan", "--json"], count - 1)?;
     let touched = serde_json::from_slice::<Value>(&plan)?["changes"].as_array().map_or(0, Vec::len);
-    Ok(CloudFigures {
+    Ok(CloudReport {
         files: TimeStatistics::new(Duration::from_secs(1), files),
         plan: TimeStatistics::new(Duration::from_secs(10), plans),
         plan_of_count: TimeStatistics::new(Duration::from_secs(10), of_count),

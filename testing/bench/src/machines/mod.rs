@@ -13,12 +13,12 @@ use clap::Args;
 use icefield_api::NodeState;
 use serde::Serialize;
 
-use self::clouds::CloudFigures;
+use self::clouds::CloudReport;
 use self::seeds::Throughput;
 use crate::dev_cluster::binary;
 use crate::statistics::TimeStatistics;
 use crate::machine::Machine;
-use crate::secured::Secured;
+use crate::secured::SecureCluster;
 use crate::{Common, Failure};
 
 #[derive(Debug, Args)]
@@ -53,7 +53,7 @@ pub(crate) struct Machines {
     /// The seconds for building the image of `--root`, and from switching its machine on until its node is ready. They have no goal.
     image_and_boot_seconds: Option<[f64; 2]>,
     /// The same pool in a cloud. Absent without `--terraform`.
-    cloud: Option<CloudFigures>,
+    cloud: Option<CloudReport>,
     machine: Machine,
 }
 
@@ -66,7 +66,7 @@ pub(crate) async fn measure(common: &Common, arguments: &MachinesArguments) -> R
     let evaluations =
         Command::new("nix").arg("--version").output().is_ok().then(|| evaluations(common, directory)).transpose()?;
 
-    let mut cluster = Secured::start(common, None).await?;
+    let mut cluster = SecureCluster::start(common, None).await?;
     cluster.run(&["apply", "--yes", "--no-wait", &directory.to_string_lossy()])?;
     let out = tempfile::tempdir()?;
     let seeds = seeds::write(&cluster, out.path(), count)?;

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use super::succeed;
 use crate::Failure;
 use crate::connection::Connection;
-use crate::secured::Secured;
+use crate::secured::SecureCluster;
 use crate::server_group::reserve_addresses;
 
 const ONE_CORE: [&str; 3] = ["taskset", "-c", "0"];
@@ -20,7 +20,7 @@ const GOAL: f64 = 1_000.0;
 /// The files that cloud-init asks for at a boot.
 const FILES: [&str; 4] = ["meta-data", "user-data", "vendor-data", "network-config"];
 /// The number of machines that boot at a time.
-const AT_ONCE: usize = 4;
+const CONCURRENCY: usize = 4;
 /// The number of machines that the slow peers are measured with.
 const SAMPLE: usize = 100;
 const ROUNDS: usize = 3;
@@ -52,7 +52,7 @@ impl Drop for SeedProcess {
 }
 
 /// Writes the seeds of the whole pool into `out`. The time includes the join token, and lasts until they are on the disk.
-pub(super) fn write(cluster: &Secured, out: &Path, count: u32) -> Result<Throughput, Failure> {
+pub(super) fn write(cluster: &SecureCluster, out: &Path, count: u32) -> Result<Throughput, Failure> {
     let began = Instant::now();
     let arguments = ["machine", "seed", "web", "--url", "http://127.0.0.1", "--out"];
     succeed(cluster.command(&ONE_CORE).args(arguments).arg(out))?;
@@ -73,7 +73,7 @@ pub(super) fn write(cluster: &Secured, out: &Path, count: u32) -> Result<Through
 }
 
 /// Asks for the files of every seed in `out`, in turns with the peer, and returns the medians.
-pub(super) async fn serve(cluster: &Secured, out: &Path, count: u32) -> Result<Throughput, Failure> {
+pub(super) async fn serve(cluster: &SecureCluster, out: &Path, count: u32) -> Result<Throughput, Failure> {
     let mut ids = Vec::new();
     for number in 1..=count {
         let word = fs::read_to_string(out.join(format!("web-{number}/boot-word")))?;
@@ -118,11 +118,11 @@ async fn boot_all(address: &str, ids: &Arc<[String]>) -> Result<f64, Failure> {
     }
     let began = Instant::now();
     let mut machines = JoinSet::new();
-    for first in 0..AT_ONCE {
+    for first in 0..CONCURRENCY {
         let address = address.to_owned();
         let ids = Arc::clone(ids);
         machines.spawn(async move {
-            for id in ids.iter().skip(first).step_by(AT_ONCE) {
+            for id in ids.iter().skip(first).step_by(CONCURRENCY) {
                 boot(&address, id).await?;
             }
             std::io::Result::Ok(())

@@ -21,7 +21,7 @@ const LOAD: u64 = 70;
 
 /// The services to place.
 #[derive(Debug, Clone, Args)]
-pub(crate) struct TalkArguments {
+pub(crate) struct LocalityArguments {
     /// Number of groups, of 3 to 8 services each
     #[arg(long, default_value_t = 50, value_parser = up_to(1_000))]
     groups: u32,
@@ -35,7 +35,7 @@ pub(crate) struct TalkArguments {
 
 /// The traffic between nodes in four layouts of the same services.
 #[derive(Debug, Serialize)]
-pub(crate) struct TalkFigure {
+pub(crate) struct LocalityReport {
     name: &'static str,
     nodes: usize,
     services: usize,
@@ -67,7 +67,7 @@ struct LayoutTraffic {
 }
 
 /// Places the services in the four ways, and compares the traffic.
-pub(crate) fn measure_talk(arguments: &TalkArguments) -> TalkFigure {
+pub(crate) fn measure_locality(arguments: &LocalityArguments) -> LocalityReport {
     let talking = fleet(arguments);
     let mut silent = talking.clone();
     silent.services.values_mut().flatten().for_each(|demand| demand.rules.talks_to.clear());
@@ -94,7 +94,7 @@ pub(crate) fn measure_talk(arguments: &TalkArguments) -> TalkFigure {
     let layouts = [&blind, &first, &improve(&first), &improve(&blind)].map(judge);
     let is_valid = layouts.iter().all(|layout| layout.violations == 0 && layout.unplaced == 0);
     let [without_cost, first_placement, rebalanced, declared_later] = layouts;
-    TalkFigure {
+    LocalityReport {
         name: "talk",
         nodes: talking.hosts.len(),
         services: talking.services.len(),
@@ -111,7 +111,7 @@ pub(crate) fn measure_talk(arguments: &TalkArguments) -> TalkFigure {
 
 /// Makes the groups. Each service calls one or two earlier ones of its group, and one in five also calls another group a
 /// little. The replicas of a service must be on different nodes, and should be in different zones.
-fn fleet(arguments: &TalkArguments) -> InitialFleet {
+fn fleet(arguments: &LocalityArguments) -> InitialFleet {
     let mut random = Random::new(arguments.seed);
     let mut fleet = InitialFleet::default();
     let mut names: Vec<ServiceName> = Vec::new();

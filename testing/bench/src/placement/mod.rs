@@ -18,9 +18,9 @@ use clap::builder::RangedU64ValueParser;
 use crate::Failure;
 use large::Large;
 use shape::Shape;
-use shape_report::ShapeFigure;
+use shape_report::ShapeReport;
 use sizes::Sizes;
-pub(crate) use locality::{TalkArguments, measure_talk};
+pub(crate) use locality::{LocalityArguments, measure_locality};
 
 /// The workload to place.
 #[derive(Debug, Clone, Args)]
@@ -54,14 +54,14 @@ fn up_to(most: u64) -> RangedU64ValueParser<u32> {
 }
 
 /// Measures one of the shapes.
-pub(crate) fn measure_shape(arguments: &PlacementArguments, shape: Shape) -> Result<ShapeFigure, Failure> {
+pub(crate) fn measure_shape(arguments: &PlacementArguments, shape: Shape) -> Result<ShapeReport, Failure> {
     let nodes = arguments.nodes.unwrap_or_else(|| shape.nodes());
     let replicas = arguments.replicas.unwrap_or_else(|| shape.replicas(nodes));
     let sizes = Sizes { nodes, replicas, services: arguments.services, seed: arguments.seed };
     let runs = (0..arguments.runs.unwrap_or(5)).map(|_| shape.run(&sizes)).collect();
     // Comes last, so that the checker's effect on caches and memory is not part of the figure.
     let inspection = shape.inspect(&sizes);
-    ShapeFigure::new(shape, &sizes, runs, inspection.as_ref()).ok_or_else(|| "nothing was run".into())
+    ShapeReport::new(shape, &sizes, runs, inspection.as_ref()).ok_or_else(|| "nothing was run".into())
 }
 
 /// Measures the realistic mix.

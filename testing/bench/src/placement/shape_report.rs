@@ -10,7 +10,7 @@ use crate::machine::Machine;
 
 /// The speed at which a shape is placed. Numbers are those of the median run, unless they are said to be of all runs.
 #[derive(Debug, Serialize)]
-pub(crate) struct ShapeFigure {
+pub(crate) struct ShapeReport {
     /// The figure's name.
     name: &'static str,
     /// The shape's name.
@@ -34,13 +34,13 @@ pub(crate) struct ShapeFigure {
     /// placement, and there are no violations.
     met: bool,
     /// True if every run ends with the same placement.
-    same_every_time: bool,
+    deterministic: bool,
     /// The number of replicas placed while the time was measured. A replica that was placed twice counts twice.
     placed: u64,
     /// The number of wanted replicas that are not placed at the end.
     unplaced: u64,
     /// The number of replicas that cannot be placed at all.
-    unplaced_rightly: u64,
+    expected_unplaced: u64,
     /// The measured time.
     seconds: f64,
     /// The measured time of every run, in ascending order.
@@ -70,7 +70,7 @@ pub(crate) struct ShapeFigure {
     machine: Machine,
 }
 
-impl ShapeFigure {
+impl ShapeReport {
     /// Makes the figure of these runs, or `None` if there are none. `inspection` is an additional run that was not
     /// timed, but checked more often.
     pub(crate) fn new(
@@ -83,8 +83,8 @@ impl ShapeFigure {
         let mut violations = Violations::default();
         runs.iter().chain(inspection).for_each(|run| violations.add(run.violations.clone()));
         let end = runs.first()?.fingerprint;
-        let same_every_time = runs.iter().chain(inspection).all(|run| run.fingerprint == end);
-        let sound = same_every_time && runs.iter().chain(inspection).all(ShapeRun::sound);
+        let deterministic = runs.iter().chain(inspection).all(|run| run.fingerprint == end);
+        let sound = deterministic && runs.iter().chain(inspection).all(ShapeRun::sound);
         // The peak only rises, so the smallest value is that of the first run. Later ones include the memory of the
         // first run's checker.
         let peak_memory_bytes = runs.iter().map(|run| run.timings.peak_memory).min()?;
@@ -103,10 +103,10 @@ impl ShapeFigure {
             replicas_per_second: median.rate(),
             goal_replicas_per_second: shape.goal(),
             met: sound && median.rate() >= shape.goal(),
-            same_every_time,
+            deterministic,
             placed: median.placed,
             unplaced: median.unplaced,
-            unplaced_rightly: median.impossible,
+            expected_unplaced: median.impossible,
             seconds: median.took.as_secs_f64(),
             seconds_of_runs,
             feed_seconds: median.timings.feed.as_secs_f64(),

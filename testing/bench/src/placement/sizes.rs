@@ -10,12 +10,12 @@ pub(crate) struct Sizes {
 
 impl Sizes {
     /// The default number of replicas of a service.
-    pub(crate) const OF_A_SERVICE: u32 = 1_000;
+    pub(crate) const REPLICAS_PER_SERVICE: u32 = 1_000;
 
     /// Returns the number of replicas of each service, for services whose replicas must be on different nodes and apart
     /// from those of another service. There are more services than asked for if they would be too large for that.
     pub(crate) fn split_apart(&self) -> Vec<u32> {
-        let most = Self::OF_A_SERVICE.min(self.nodes / 4).max(1);
+        let most = Self::REPLICAS_PER_SERVICE.min(self.nodes / 4).max(1);
         let least = self.replicas.div_ceil(most);
         split(self.replicas, most, Some(self.services.unwrap_or(least).max(least)))
     }

@@ -18,7 +18,7 @@ use self::large::LargePush;
 use self::user::GitUser;
 use crate::statistics::TimeStatistics;
 use crate::machine::Machine;
-use crate::secured::Secured;
+use crate::secured::SecureCluster;
 use crate::server_group::reserve_addresses;
 use crate::{Common, Failure};
 
@@ -45,7 +45,7 @@ pub(crate) struct Pushes {
     deploy_and_bare_ms: [f64; 2],
     /// The time of each such deploy beyond the bare push before it and the health wait.
     beyond: TimeStatistics,
-    crowd: Crowd,
+    concurrent: ConcurrentPushes,
     large: LargePush,
     /// The size in bytes of a pack with 10^10 files.
     bomb_bytes: usize,
@@ -56,7 +56,7 @@ pub(crate) struct Pushes {
 
 /// Users that push at once: three times to a repository of their own, and then a branch each to a shared one.
 #[derive(Debug, Serialize)]
-struct Crowd {
+struct ConcurrentPushes {
     pushes: usize,
     failures: Vec<String>,
     /// The number of declarations whose releases are not the pushed commits in their order.
@@ -67,7 +67,7 @@ struct Crowd {
 
 pub(crate) async fn measure(common: &Common, arguments: &PushArguments) -> Result<Pushes, Failure> {
     let home = tempfile::tempdir()?;
-    let mut cluster = Secured::start(common, None).await?;
+    let mut cluster = SecureCluster::start(common, None).await?;
     cluster.open_to_services()?;
     cluster.run(&[
         "apply",
@@ -101,8 +101,8 @@ pub(crate) async fn measure(common: &Common, arguments: &PushArguments) -> Resul
     let (deploy_and_bare_ms, beyond) = changes(&users[0], &format!("{endpoint}/user0"), &bare, arguments.runs)?;
     let (bomb_bytes, bomb) = bombs(&users[0], &addresses[0], arguments.runs)?;
     let large = large::measure(&users[0], &format!("{endpoint}/user0"), processes, arguments.megabytes)?;
-    let crowd = crowd(&cluster, &users[1..], &endpoint).await?;
-    Ok(Pushes { name: "push", deploy_and_bare_ms, beyond, crowd, large, bomb_bytes, bomb, machine: Machine::this() })
+    let concurrent = concurrent(&cluster, &users[1..], &endpoint).await?;
+    Ok(Pushes { name: "push", deploy_and_bare_ms, beyond, concurrent, large, bomb_bytes, bomb, machine: Machine::this() })
 }
 
 /// Pushes one changed line to both in turns.
@@ -167,7 +167,7 @@ fn bombs(user: &GitUser, address: &str, runs: usize) -> Result<(usize, TimeStati
     Ok((pack.len(), TimeStatistics::new(Duration::from_millis(100), times)))
 }
 
-async fn crowd(cluster: &Secured, users: &[GitUser], endpoint: &str) -> Result<Crowd, Failure> {
+async fn concurrent(cluster: &SecureCluster, users: &[GitUser], endpoint: &str) -> Result<ConcurrentPushes, Failure> {
     let work = |number: usize, user: &GitUser| -> Result<Vec<(String, Vec<String>)>, Failure> {
         let own = format!("user{number}");
         let mut commits = Vec::new();
@@ -198,7 +198,7 @@ async fn crowd(cluster: &Secured, users: &[GitUser], endpoint: &str) -> Result<C
         );
     }
     let failures: Vec<String> = results.into_iter().filter_map(Result::err).collect();
-    Ok(Crowd {
+    Ok(ConcurrentPushes {
         pushes: users.len() * 4,
         met: failures.is_empty() && out_of_order == 0,
         failures,

@@ -13,7 +13,7 @@ use crate::Failure;
 use crate::machine::Machine;
 
 /// The most vertices of a graph. The largest of the G-set has 20,000.
-const MOST_VERTICES: u32 = 1_000_000;
+const MAX_VERTICES: u32 = 1_000_000;
 
 /// A graph's best known cut, and the time to reach it in.
 #[derive(Debug, Clone, Copy)]
@@ -32,7 +32,7 @@ const GOALS: [CutGoal; 2] = [
 
 /// The cuts that each solver finds in each graph.
 #[derive(Debug, Serialize)]
-pub(crate) struct CutsFigure {
+pub(crate) struct CutsReport {
     name: &'static str,
     graphs: Vec<GraphCuts>,
     /// The machine of the measurement.
@@ -85,7 +85,7 @@ struct CutGraph {
 }
 
 /// Runs each solver `runs` times on each file, in turns and on one thread. A file's name says which graph it is.
-pub(crate) fn measure_cuts(files: &[PathBuf], runs: u32) -> Result<CutsFigure, Failure> {
+pub(crate) fn measure_cuts(files: &[PathBuf], runs: u32) -> Result<CutsReport, Failure> {
     if runs == 0 {
         return Err("the number of runs is 0; give at least 1".into());
     }
@@ -93,7 +93,7 @@ pub(crate) fn measure_cuts(files: &[PathBuf], runs: u32) -> Result<CutsFigure, F
     let graphs = files.iter().map(|file| read(file).map_err(|error| format!("{}: {error}", file.display()).into()));
     let graphs: Vec<(CutGoal, CutGraph)> = graphs.collect::<Result<_, Failure>>()?;
     let graphs = graphs.iter().map(|(goal, graph)| compare(graph, goal, runs)).collect();
-    Ok(CutsFigure { name: "cuts", graphs, machine: Machine::this() })
+    Ok(CutsReport { name: "cuts", graphs, machine: Machine::this() })
 }
 
 fn read(file: &Path) -> Result<(CutGoal, CutGraph), Failure> {
@@ -178,8 +178,8 @@ impl CutGraph {
         let mut lines = (1..).zip(text.lines()).filter(|(_, line)| !line.trim().is_empty());
         let header = lines.next().and_then(|(_, line)| numbers(line));
         let [vertices, count] = header.ok_or("the first line must have the numbers of vertices and of edges")?;
-        let vertices = u32::try_from(vertices).ok().filter(|vertices| *vertices <= MOST_VERTICES);
-        let vertices = vertices.ok_or(format!("the number of vertices must be from 0 to {MOST_VERTICES}"))?;
+        let vertices = u32::try_from(vertices).ok().filter(|vertices| *vertices <= MAX_VERTICES);
+        let vertices = vertices.ok_or(format!("the number of vertices must be from 0 to {MAX_VERTICES}"))?;
         let vertex = |number: i32| u32::try_from(number).ok()?.checked_sub(1).filter(|vertex| *vertex < vertices);
         let mut edges = Vec::new();
         for (number, line) in lines {

@@ -31,7 +31,7 @@ const SOLVERS: [(&dyn Solver, Option<Control>); 3] =
 
 /// The costs that each solver reaches on each problem.
 #[derive(Debug, Serialize)]
-pub(crate) struct LayoutsFigure {
+pub(crate) struct LayoutsReport {
     name: &'static str,
     /// The CPU time of each solver for each problem, on one thread.
     seconds: f64,
@@ -74,12 +74,12 @@ struct LayoutCase {
 }
 
 /// Gives each solver `seconds` of CPU time for each of `seeds` problems of each size.
-pub(crate) fn measure_layouts(seconds: f64, seeds: u32) -> Result<LayoutsFigure, Failure> {
+pub(crate) fn measure_layouts(seconds: f64, seeds: u32) -> Result<LayoutsReport, Failure> {
     let limit = Duration::try_from_secs_f64(seconds).ok().filter(|limit| !limit.is_zero());
     let limit = limit.ok_or(format!("the time is {seconds} seconds; give a number above 0"))?;
     let cases = SIZES.into_iter().flat_map(|size| (1..=seeds).map(move |seed| (size, u64::from(seed))));
     let problems = cases.map(|(size, seed)| compare(size, seed, limit)).collect::<Result<_, _>>()?;
-    Ok(LayoutsFigure { name: "layouts", seconds, problems, machine: Machine::this() })
+    Ok(LayoutsReport { name: "layouts", seconds, problems, machine: Machine::this() })
 }
 
 fn compare((replicas, nodes): (usize, usize), seed: u64, limit: Duration) -> Result<ProblemLayouts, Failure> {
@@ -117,14 +117,14 @@ impl LayoutCase {
         let spent = || (now() - began).as_secs_f64() / limit.as_secs_f64();
         // The thread's clock needs a system call, which would slow down the solvers that ask most often. The wall clock
         // needs none, and is never behind it.
-        let next_look = AtomicU64::new(0);
+        let next_check = AtomicU64::new(0);
         let stop = || {
             let passed = wall.elapsed().as_millis() as u64;
-            if passed < next_look.load(Ordering::Relaxed) {
+            if passed < next_check.load(Ordering::Relaxed) {
                 return false;
             }
             let left = limit.saturating_sub(now() - began);
-            next_look.store(passed + left.as_millis() as u64, Ordering::Relaxed);
+            next_check.store(passed + left.as_millis() as u64, Ordering::Relaxed);
             left.is_zero()
         };
         self.solve(solver, &Effort { seed, threads: 1, steps: None, stop: &stop, spent: Some(&spent) })

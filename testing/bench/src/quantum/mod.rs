@@ -60,16 +60,16 @@ enum QuantumPart {
 
 /// The parts that were measured.
 #[derive(Debug, Serialize)]
-pub(crate) struct QuantumFigures {
+pub(crate) struct QuantumReport {
     speed: Option<Vec<speed::CircuitTimes>>,
     split: Option<Vec<split::SplitRun>>,
     qasmbench: Option<qasmbench::Agreement>,
-    cuts: Option<cuts::CutsFigure>,
-    layouts: Option<layouts::LayoutsFigure>,
+    cuts: Option<cuts::CutsReport>,
+    layouts: Option<layouts::LayoutsReport>,
     machine: Machine,
 }
 
-pub(crate) async fn measure(arguments: &QuantumArguments) -> Result<QuantumFigures, Failure> {
+pub(crate) async fn measure(arguments: &QuantumArguments) -> Result<QuantumReport, Failure> {
     let QuantumArguments { only, python, qubits, runs, qasmbench, graphs, cut_runs, seconds, replica } = arguments;
     if let Some(directory) = replica {
         split::take_part(directory).await?;
@@ -77,7 +77,7 @@ pub(crate) async fn measure(arguments: &QuantumArguments) -> Result<QuantumFigur
     }
     let is_wanted = |part| only.is_none_or(|only| only == part);
     let qasmbench = if is_wanted(QuantumPart::Qasmbench) { qasmbench.as_deref() } else { None };
-    Ok(QuantumFigures {
+    Ok(QuantumReport {
         speed: is_wanted(QuantumPart::Speed).then(|| speed::compare(python, qubits, *runs)).transpose()?,
         split: match qubits.last() {
             Some(qubits) if is_wanted(QuantumPart::Split) => Some(split::measure(*qubits, *runs)?),
@@ -93,7 +93,7 @@ pub(crate) async fn measure(arguments: &QuantumArguments) -> Result<QuantumFigur
 }
 
 /// Puts a question to `peers.py`, and returns its answer.
-fn ask_peers<T: DeserializeOwned>(python: &Path, question: &serde_json::Value) -> Result<T, Failure> {
+fn run_peers<T: DeserializeOwned>(python: &Path, question: &serde_json::Value) -> Result<T, Failure> {
     let mut command = Command::new(python);
     let mut peer =
         command.args(["-c", include_str!("peers.py")]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;

@@ -8,11 +8,11 @@ use icefield_quantum::{ControlFlow, Program, QasmFile, Settings, Task, simulate}
 use serde::Serialize;
 use serde_json::json;
 
-use super::ask_peers;
+use super::run_peers;
 use crate::Failure;
 
-const MOST_BYTES: u64 = 4_000_000;
-const MOST_QUBITS: usize = 20;
+const MAX_BYTES: u64 = 4_000_000;
+const MAX_QUBITS: usize = 20;
 
 /// The files that are read, and the agreement of their results.
 #[derive(Debug, Default, Serialize)]
@@ -41,7 +41,7 @@ pub(super) fn compare(python: &Path, directory: &Path) -> Result<Agreement, Fail
         let program = match read(false)
             .or_else(|fault| read(true).inspect(|_| drop(agreement.lenient.insert(name.clone(), fault.message))))
         {
-            Ok(program) if program.qubits <= MOST_QUBITS => program,
+            Ok(program) if program.qubits <= MAX_QUBITS => program,
             Ok(_) => continue,
             Err(fault) => {
                 agreement.refused.insert(name, fault.to_string());
@@ -56,7 +56,7 @@ pub(super) fn compare(python: &Path, directory: &Path) -> Result<Agreement, Fail
             json!({"name": name, "file": path, "lenient": agreement.lenient.contains_key(&name), "outcome": outcome}),
         );
     }
-    agreement.different = ask_peers(python, &json!({"compare": questions}))?;
+    agreement.different = run_peers(python, &json!({"compare": questions}))?;
     agreement.met = agreement.files > 0 && agreement.refused.is_empty() && agreement.different.is_empty();
     Ok(agreement)
 }
@@ -68,7 +68,7 @@ fn circuits(directory: &Path) -> Result<Vec<PathBuf>, Failure> {
         let (path, data) = entry.and_then(|entry| Ok((entry.path(), entry.metadata()?)))?;
         if data.is_dir() {
             found.extend(circuits(&path)?);
-        } else if path.extension().is_some_and(|ending| ending == "qasm") && data.len() <= MOST_BYTES {
+        } else if path.extension().is_some_and(|ending| ending == "qasm") && data.len() <= MAX_BYTES {
             found.push(path);
         }
     }

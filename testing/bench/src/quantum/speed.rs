@@ -5,7 +5,7 @@ use std::time::Instant;
 use serde::Serialize;
 use serde_json::json;
 
-use super::ask_peers;
+use super::run_peers;
 use super::circuits::{KINDS, SHOTS, task};
 use crate::Failure;
 
@@ -28,7 +28,7 @@ pub(super) struct CircuitTimes {
 pub(super) fn compare(python: &Path, sizes: &[u32], runs: u32) -> Result<Vec<CircuitTimes>, Failure> {
     let directory = tempfile::tempdir()?;
     let path = directory.path().join("circuit.qasm");
-    let mut figures = Vec::new();
+    let mut reports = Vec::new();
     for (qubits, kind) in sizes.iter().flat_map(|qubits| KINDS.map(|kind| (*qubits, kind))) {
         let task = task(&path, kind, qubits, 0)?;
         let mut seconds: BTreeMap<_, f64> = BTreeMap::new();
@@ -36,12 +36,12 @@ pub(super) fn compare(python: &Path, sizes: &[u32], runs: u32) -> Result<Vec<Cir
             let start = Instant::now();
             let time = match simulator {
                 OWN => icefield_quantum::simulate(&task).map(|_| start.elapsed().as_secs_f64())?,
-                peer => ask_peers(python, &json!({"time": peer, "file": path, "shots": SHOTS}))?,
+                peer => run_peers(python, &json!({"time": peer, "file": path, "shots": SHOTS}))?,
             };
             seconds.entry(simulator).and_modify(|least| *least = least.min(time)).or_insert(time);
         }
         let ratio = PEERS.iter().map(|peer| seconds[peer]).fold(f64::INFINITY, f64::min) / seconds[OWN];
-        figures.push(CircuitTimes { circuit: kind.0, qubits, seconds, ratio, met: ratio >= 1.0 });
+        reports.push(CircuitTimes { circuit: kind.0, qubits, seconds, ratio, met: ratio >= 1.0 });
     }
-    Ok(figures)
+    Ok(reports)
 }

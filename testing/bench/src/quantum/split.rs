@@ -44,7 +44,7 @@ impl Drop for ReplicaProcesses {
 
 pub(super) fn measure(qubits: u32, runs: u32) -> Result<Vec<SplitRun>, Failure> {
     let directory = tempfile::tempdir()?;
-    let mut figures = Vec::new();
+    let mut reports = Vec::new();
     for kind in KINDS {
         let task = task(&directory.path().join("circuit.qasm"), kind, qubits, 64)?;
         let mut all: Vec<(Outcome, u64)> = Vec::new();
@@ -55,7 +55,7 @@ pub(super) fn measure(qubits: u32, runs: u32) -> Result<Vec<SplitRun>, Failure> 
             let own = || all.iter().filter(|(outcome, _)| outcome.replicas == processes);
             let (outcome, peak_mib) =
                 own().min_by(|a, b| a.0.seconds.total_cmp(&b.0.seconds)).ok_or("there was no run")?;
-            figures.push(SplitRun {
+            reports.push(SplitRun {
                 circuit: kind.0,
                 qubits,
                 processes,
@@ -67,7 +67,7 @@ pub(super) fn measure(qubits: u32, runs: u32) -> Result<Vec<SplitRun>, Failure> 
             });
         }
     }
-    Ok(figures)
+    Ok(reports)
 }
 
 fn is_equal(a: &Outcome, b: &Outcome) -> bool {

@@ -8,7 +8,7 @@ use super::instance::{Instance, Process, RoadefMachine, Service};
 const VARIATION: i64 = 25;
 
 /// The most processes, and the most pairs of machines, that a generated instance may have.
-const MOST: usize = 100_000_000;
+const MAX_SIZE: usize = 100_000_000;
 
 /// The factors by which an instance is enlarged.
 #[derive(Debug, Clone, Copy, Args)]
@@ -35,7 +35,7 @@ impl Enlargement {
             return Ok((source, initial));
         }
         let count = source.machines.len() * fleets;
-        if source.processes.len().saturating_mul(copies) > MOST || count.saturating_mul(count) > MOST {
+        if source.processes.len().saturating_mul(copies) > MAX_SIZE || count.saturating_mul(count) > MAX_SIZE {
             return Err("the generated instance would be too large; lower --density or --fleets".into());
         }
         let mut random = SmallRng::seed_from_u64(1);

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::fleet::SimulatedFleet;
-use super::connection::{Line, address_of};
+use super::connection::{AgentConnection, address_of};
 use crate::random::Random;
 
 /// A simulated agent. On one connection it sends heartbeats at the real agent's pace, reports its certificate, waits for plans and
@@ -46,8 +46,8 @@ struct AgentMemory {
     reported: Option<u64>,
     is_served: bool,
     /// True if the last heartbeat that was sent got its response. A connection that breaks between two heartbeats leaves it true.
-    was_answered: bool,
-    has_shown_certificate: bool,
+    got_response: bool,
+    has_presented_certificate: bool,
     endpoints: EndpointWatch,
     sample_due: Option<Instant>,
     certificate_due: Option<Instant>,
@@ -58,14 +58,14 @@ struct AgentMemory {
 
 /// The parts of a response about endpoints that the next request needs. Thousands of agents share a CPU here, so they skip the rest.
 #[derive(serde::Deserialize)]
-struct NewsOutline {
+struct UpdateOutline {
     on_demand: bool,
     directory: Revision,
-    services: BTreeMap<icefield_spec::ServiceName, DifferenceOutline>,
+    services: BTreeMap<icefield_spec::ServiceName, DeltaOutline>,
 }
 
 #[derive(serde::Deserialize)]
-struct DifferenceOutline {
+struct DeltaOutline {
     to: Revision,
 }
 
@@ -73,11 +73,11 @@ struct DifferenceOutline {
 #[derive(serde::Deserialize)]
 struct GenerationOutline {
     number: GenerationNumber,
-    config: PlanOutline,
+    config: NodeConfigOutline,
 }
 
 #[derive(serde::Deserialize)]
-struct PlanOutline {
+struct NodeConfigOutline {
     #[serde(default)]
     replicas: BTreeMap<ReplicaId, ReplicaOutline>,
 }
@@ -105,7 +105,7 @@ impl Agent {
     pub(super) async fn run(self) {
         let mut cut = self.fleet.cut.subscribe();
         let mut server = self.number as usize;
-        let mut lines: Vec<Option<Line>> = self.fleet.addresses.iter().map(|_| None).collect();
+        let mut lines: Vec<Option<AgentConnection>> = self.fleet.addresses.iter().map(|_| None).collect();
         loop {
             server %= lines.len();
             let error = tokio::select! {
@@ -138,10 +138,10 @@ impl Agent {
         counts.served = counts.served + usize::from(is_served) - usize::from(was_served);
     }
 
-    async fn connection(&self, server: usize, lines: &mut [Option<Line>]) -> io::Result<Infallible> {
+    async fn connection(&self, server: usize, lines: &mut [Option<AgentConnection>]) -> io::Result<Infallible> {
         let (before, rest) = lines.split_at_mut(server);
         let (own, after) = rest.split_first_mut().ok_or(io::ErrorKind::NotFound)?;
-        let line: &Line = match own {
+        let line: &AgentConnection = match own {
             Some(line) => line,
             none => {
                 let tls = self
@@ -151,18 +151,18 @@ impl Agent {
                     .map(|bundle| client_config(bundle, self.credential.as_ref(), ExpectedPeer::Server));
                 // Real agents have a CPU each. Here thousands of handshakes would wait for one, and time out together.
                 let _turn = self.fleet.dialling.acquire().await;
-                let open = Line::open(&self.fleet.addresses[server], self.number, tls.map(Arc::new));
+                let open = AgentConnection::open(&self.fleet.addresses[server], self.number, tls.map(Arc::new));
                 none.insert(timeout(Self::CONNECT, Box::pin(open)).await??)
             }
         };
-        let is_answered = watch::Sender::new(false);
+        let has_response = watch::Sender::new(false);
         let others = async {
-            let _ = is_answered.subscribe().wait_for(|is_answered| *is_answered).await;
+            let _ = has_response.subscribe().wait_for(|has_response| *has_response).await;
             before.iter_mut().chain(after).for_each(|idle| *idle = None);
-            tokio::try_join!(self.show_certificate(line), self.plans(line), self.endpoints(line), self.samples(line))
+            tokio::try_join!(self.present_certificate(line), self.plans(line), self.endpoints(line), self.samples(line))
         };
         tokio::select! {
-            Err(error) = self.heartbeats(line, &is_answered) => Err(error),
+            Err(error) = self.heartbeats(line, &has_response) => Err(error),
             Err(error) = others => Err(error),
         }
     }
@@ -170,7 +170,7 @@ impl Agent {
     /// Sends a request of this node. Returns `None` if the server refuses it.
     async fn post<T: DeserializeOwned>(
         &self,
-        line: &Line,
+        line: &AgentConnection,
         path: &str,
         body: &impl Serialize,
     ) -> io::Result<Option<(T, usize)>> {
@@ -184,14 +184,14 @@ impl Agent {
         }
     }
 
-    async fn heartbeats(&self, line: &Line, is_answered: &watch::Sender<bool>) -> io::Result<Infallible> {
+    async fn heartbeats(&self, line: &AgentConnection, has_response: &watch::Sender<bool>) -> io::Result<Infallible> {
         let mut changed = self.changed.subscribe();
         loop {
             let number = *changed.borrow_and_update();
             let sent = Instant::now();
             let (is_known, quiet, patience) = {
                 let mut memory = self.memory.lock();
-                (memory.reported == Some(number), std::mem::take(&mut memory.was_answered), memory.pace.timeout())
+                (memory.reported == Some(number), std::mem::take(&mut memory.got_response), memory.pace.timeout())
             };
             let send = async {
                 match is_known {
@@ -215,13 +215,13 @@ impl Agent {
             {
                 let mut memory = self.memory.lock();
                 memory.pace.answered(&reply);
-                memory.was_answered = true;
+                memory.got_response = true;
                 memory.every = reply.every.duration();
                 memory.reported = (!reply.unknown).then_some(number);
             }
             self.fleet.counts().reports += usize::from(!is_known);
             self.set_served(!reply.unknown);
-            is_answered.send_replace(true);
+            has_response.send_replace(true);
             tokio::select! {
                 _ = changed.changed() => sleep_until(sent + Self::APART).await,
                 () = sleep_until(sent + if reply.unknown { Self::APART } else { reply.every.duration() }) => {}
@@ -229,25 +229,25 @@ impl Agent {
         }
     }
 
-    async fn show_certificate(&self, line: &Line) -> io::Result<()> {
+    async fn present_certificate(&self, line: &AgentConnection) -> io::Result<()> {
         let Some(bundle) = &self.fleet.bundle else { return Ok(()) };
         let request = RenewRequest { bundle: bundle.revision(), request: None };
         let delay = HeartbeatBackoff::certificate_delay(self.every());
         let due = *self.memory.lock().certificate_due.get_or_insert(Instant::now() + delay);
         sleep_until(due).await;
-        while !self.memory.lock().has_shown_certificate {
+        while !self.memory.lock().has_presented_certificate {
             match self
                 .post::<IgnoredAny>(line, icefield_api::operations::RenewCertificate::OPERATION.path, &request)
                 .await?
             {
-                Some(_) => self.memory.lock().has_shown_certificate = true,
+                Some(_) => self.memory.lock().has_presented_certificate = true,
                 None => sleep(jitter(Self::RETRY * 4)).await,
             }
         }
         Ok(())
     }
 
-    async fn endpoints(&self, line: &Line) -> io::Result<()> {
+    async fn endpoints(&self, line: &AgentConnection) -> io::Result<()> {
         let own = self.number.is_multiple_of(10).then(|| format!("s-{}", self.number / 10 % 20));
         if let Some(own) = &own {
             self.memory.lock().endpoints.services.entry(own.parse().map_err(io::Error::other)?).or_default();
@@ -256,7 +256,7 @@ impl Agent {
         while self.credential.is_some() {
             let wait = jitter(Self::WAIT).max(HeartbeatBackoff::long_poll(self.every())).into();
             let watch = EndpointWatch { wait, ..self.memory.lock().endpoints.clone() };
-            let Some((news, bytes)) = self.post::<NewsOutline>(line, "/v1/endpoints/watch", &watch).await? else {
+            let Some((news, bytes)) = self.post::<UpdateOutline>(line, "/v1/endpoints/watch", &watch).await? else {
                 sleep(jitter(Self::RETRY)).await;
                 continue;
             };
@@ -274,7 +274,7 @@ impl Agent {
     }
 
     /// Sends random measurements.
-    async fn samples(&self, line: &Line) -> io::Result<()> {
+    async fn samples(&self, line: &AgentConnection) -> io::Result<()> {
         let _ = self.fleet.is_sampling.subscribe().wait_for(|is_sampling| *is_sampling).await;
         let mut random = Random::new(self.number.into());
         loop {
@@ -323,7 +323,7 @@ impl Agent {
     }
 
     /// Takes up one generation after the other.
-    async fn plans(&self, line: &Line) -> io::Result<()> {
+    async fn plans(&self, line: &AgentConnection) -> io::Result<()> {
         loop {
             let (own, known) = {
                 let memory = self.memory.lock();

@@ -25,7 +25,7 @@ pub(super) struct AgentProcesses(Vec<(Child, ChildStdin, Lines<BufReader<ChildSt
 
 /// The orders to such a process. It answers each with its counters.
 #[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
-pub(super) enum CrowdOrder {
+pub(super) enum AgentCommand {
     /// Gets the certificates of these nodes.
     Join {
         addresses: Vec<String>,
@@ -48,7 +48,7 @@ impl AgentProcesses {
         let request =
             JoinTokenRequest { id: token.id(), hash: token.hash(), role: JoinRole::Node, name: None, pool, valid };
         servers.client.create_join_token(&request).await?;
-        let mut crowd = Self(Vec::new());
+        let mut agent_processes = Self(Vec::new());
         for first in (1..=nodes).step_by(PER_PROCESS as usize) {
             let mut command = Command::new(std::env::current_exe()?);
             command.args(["scale", "--as-agents"]).stdin(Stdio::piped()).stdout(Stdio::piped());
@@ -57,17 +57,17 @@ impl AgentProcesses {
             let nodes = first..=nodes.min(first + PER_PROCESS - 1);
             send(
                 &mut input,
-                &CrowdOrder::Join { addresses: servers.addresses.clone(), token: token.reveal().to_string(), nodes },
+                &AgentCommand::Join { addresses: servers.addresses.clone(), token: token.reveal().to_string(), nodes },
             )
             .await?;
-            crowd.0.push((child, input, BufReader::new(output).lines()));
+            agent_processes.0.push((child, input, BufReader::new(output).lines()));
         }
-        crowd.answers().await?;
-        Ok(crowd)
+        agent_processes.answers().await?;
+        Ok(agent_processes)
     }
 
     /// Gives all processes an order, and returns the sum of their counters.
-    pub(super) async fn order(&mut self, order: CrowdOrder) -> Result<FleetCounts, Failure> {
+    pub(super) async fn order(&mut self, order: AgentCommand) -> Result<FleetCounts, Failure> {
         for (_, input, _) in &mut self.0 {
             send(input, &order).await?;
         }
@@ -87,7 +87,7 @@ impl AgentProcesses {
     }
 }
 
-async fn send(input: &mut ChildStdin, order: &CrowdOrder) -> Result<(), Failure> {
+async fn send(input: &mut ChildStdin, order: &AgentCommand) -> Result<(), Failure> {
     Ok(input.write_all(format!("{}\n", serde_json::to_string(order)?).as_bytes()).await?)
 }
 
@@ -101,18 +101,18 @@ pub(super) async fn serve() -> Result<(), Failure> {
     let mut agents = JoinSet::new();
     while let Some(order) = orders.recv().await {
         match serde_json::from_str(&order)? {
-            CrowdOrder::Join { addresses, token, nodes } => {
+            AgentCommand::Join { addresses, token, nodes } => {
                 let bundle;
                 (bundle, credentials) = enroll(&addresses, &token.parse()?, nodes).await?;
                 fleet = Arc::new(SimulatedFleet::new(addresses, bundle));
             }
-            CrowdOrder::Start => {
+            AgentCommand::Start => {
                 for (number, credential) in credentials.drain(..) {
                     agents.spawn(Agent::new(number, Some(credential), Arc::clone(&fleet)).run());
                 }
             }
-            CrowdOrder::Cut => fleet.cut.send_replace(()),
-            CrowdOrder::Count => {}
+            AgentCommand::Cut => fleet.cut.send_replace(()),
+            AgentCommand::Count => {}
         }
         writeln!(std::io::stdout(), "{}", serde_json::to_string(&*fleet.counts())?)?;
     }
@@ -126,14 +126,14 @@ async fn enroll(
     mut nodes: RangeInclusive<u32>,
 ) -> Result<(Option<Bundle>, Vec<(u32, Credential)>), Failure> {
     /// The requests in progress. A server limits those of one address without a certificate.
-    const AT_ONCE: usize = 64;
+    const CONCURRENCY: usize = 64;
     let http = Http::new(HttpOptions::default(), Some(joining_config(token.authority())));
     let client = Client::over(http, addresses.iter().map(|address| format!("https://{address}")));
     let mut bundle = None;
     let mut credentials = Vec::new();
     let mut requests = JoinSet::new();
     loop {
-        for number in nodes.by_ref().take(AT_ONCE - requests.len()) {
+        for number in nodes.by_ref().take(CONCURRENCY - requests.len()) {
             let key = KeyPair::generate()?;
             let client = client.clone();
             let identity = Some(Identity::Node(Name::new(&format!("n-{number}"))?));

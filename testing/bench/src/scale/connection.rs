@@ -19,12 +19,12 @@ use crate::connection::Connection;
 pub(super) type Reply = (u16, Vec<u8>);
 
 /// One connection with HTTP/2 and TLS, as in a fleet; or one for each request in progress, as under `icefield dev`.
-pub(super) enum Line {
+pub(super) enum AgentConnection {
     Secure { requests: SendRequest<Bytes>, address: String, _driver: JoinSet<()> },
     Plain { address: String, idle: Mutex<Vec<Connection>> },
 }
 
-impl Line {
+impl AgentConnection {
     /// Connects to the server at `address`. With TLS, node `number` has an address of its own, because a server tells other servers
     /// from the crowd by that.
     pub(super) async fn open(address: &str, number: u32, tls: Option<Arc<ClientConfig>>) -> io::Result<Self> {

@@ -4,8 +4,8 @@ use icefield_spec::Spec;
 use serde::Serialize;
 use serde_json::json;
 
-use super::agent_processes::CrowdOrder;
-use super::{CALM, ScaleRun, allow_connections, apply, spec};
+use super::agent_processes::AgentCommand;
+use super::{SETTLE_TIME, ScaleRun, allow_connections, apply, spec};
 use crate::machine::Machine;
 use crate::{Common, Failure, kubernetes_scheduler};
 
@@ -40,21 +40,21 @@ pub(crate) async fn measure(common: &Common, arguments: KubernetesArguments) -> 
     let KubernetesArguments { nodes, replicas, runs, qps } = arguments;
     allow_connections()?;
     let declared = spec(nodes, replicas)?;
-    let mut figures = SchedulingTimes { icefield: Vec::new(), kubernetes: Vec::new(), machine: Machine::this() };
+    let mut reports = SchedulingTimes { icefield: Vec::new(), kubernetes: Vec::new(), machine: Machine::this() };
     for _ in 0..runs {
         let mut run = ScaleRun::start(common, nodes).await?;
-        tokio::time::sleep(CALM).await;
+        tokio::time::sleep(SETTLE_TIME).await;
         let client = run.servers.client.clone();
         let place = apply(&client, declared.clone());
-        run.phase("place", CrowdOrder::Count, place, |counts| counts.replicas == replicas as usize).await?;
-        figures.icefield.extend(run.phases.last().map(|phase| phase.seconds));
+        run.phase("place", AgentCommand::Count, place, |counts| counts.replicas == replicas as usize).await?;
+        reports.icefield.extend(run.phases.last().map(|phase| phase.seconds));
         drop(run);
         let pods = as_containers(declared.clone())?.resolve();
         // Its client blocks, which a thread of the runtime may not.
         let schedule = move || kubernetes_scheduler::schedule(&pods, None, qps).map_err(|failure| failure.to_string());
-        figures.kubernetes.push(std::thread::spawn(schedule).join().map_err(|_| "it has panicked")??.seconds);
+        reports.kubernetes.push(std::thread::spawn(schedule).join().map_err(|_| "it has panicked")??.seconds);
     }
-    Ok(figures)
+    Ok(reports)
 }
 
 fn as_containers(mut spec: Spec) -> Result<Spec, Failure> {

@@ -20,7 +20,7 @@ use serde::Serialize;
 use serde_json::json;
 use tokio::task::JoinSet;
 
-use self::agent_processes::{AgentProcesses, CrowdOrder};
+use self::agent_processes::{AgentProcesses, AgentCommand};
 use self::fleet::FleetCounts;
 use self::servers::SecureGroup;
 use crate::machine::Machine;
@@ -89,7 +89,7 @@ const GOAL: f64 = 60.0;
 /// The longest time that any step may take.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(1_200);
 /// The pause between the last change and the measurement of the idle servers.
-const CALM: Duration = Duration::from_secs(5);
+const SETTLE_TIME: Duration = Duration::from_secs(5);
 /// The length of a clock tick in milliseconds, the unit of CPU times in `/proc`. It is 10 on all usual
 /// architectures of Linux.
 const TICK_MS: u64 = 10;
@@ -97,7 +97,7 @@ const TICK_MS: u64 = 10;
 /// A run in progress.
 struct ScaleRun {
     servers: SecureGroup,
-    crowd: AgentProcesses,
+    agent_processes: AgentProcesses,
     phases: Vec<Phase>,
     /// The number of the last event that was read.
     last_event: Option<u64>,
@@ -117,22 +117,22 @@ pub(crate) async fn measure(common: &Common, arguments: ScaleArguments) -> Resul
     let placed = replicas as usize;
     let nothing = async || Ok(());
     let declared = spec(nodes, replicas)?;
-    run.phase("place", CrowdOrder::Count, apply(declared.clone()), |counts| counts.replicas == placed).await?;
-    run.phase("roll out", CrowdOrder::Count, until_healthy(&client, &declared), |_| true).await?;
-    tokio::time::sleep(CALM).await;
+    run.phase("place", AgentCommand::Count, apply(declared.clone()), |counts| counts.replicas == placed).await?;
+    run.phase("roll out", AgentCommand::Count, until_healthy(&client, &declared), |_| true).await?;
+    tokio::time::sleep(SETTLE_TIME).await;
     let mut pids = run.servers.pids();
     let (leader, _) = run.servers.leader().await?;
     pids.swap(0, leader);
     let rest = steady(&pids, Duration::from_secs(seconds)).await?;
     progress(&rest);
-    run.phase("reconnect", CrowdOrder::Cut, nothing(), |counts| counts.served == all).await?;
+    run.phase("reconnect", AgentCommand::Cut, nothing(), |counts| counts.served == all).await?;
     let everywhere = apply(with_daemon(declared)?);
-    run.phase("touch every node", CrowdOrder::Count, everywhere, |counts| counts.replicas == placed + all).await?;
-    tokio::time::sleep(CALM).await;
+    run.phase("touch every node", AgentCommand::Count, everywhere, |counts| counts.replicas == placed + all).await?;
+    tokio::time::sleep(SETTLE_TIME).await;
     let leader = run.servers.pids()[run.servers.leader().await?.0];
-    let heard = run.crowd.order(CrowdOrder::Count).await?.reports + all;
+    let heard = run.agent_processes.order(AgentCommand::Count).await?.reports + all;
     let is_heard = |counts: &FleetCounts| counts.reports >= heard && counts.served == all;
-    run.phase("new leader", CrowdOrder::Count, stall(leader), is_heard).await?;
+    run.phase("new leader", AgentCommand::Count, stall(leader), is_heard).await?;
     let missed = missed(&run.phases, &rest);
     Ok(Some(Scale {
         name: "scale",
@@ -156,9 +156,9 @@ impl ScaleRun {
     async fn start(common: &Common, nodes: u32) -> Result<Self, Failure> {
         let servers = SecureGroup::start(common).await?;
         apply(&servers.client.clone().retry_for(WAIT_TIMEOUT), spec(nodes, 0)?).await?;
-        let crowd = AgentProcesses::join(&servers, nodes).await?;
-        let mut run = Self { servers, crowd, phases: Vec::new(), last_event: None };
-        run.phase("register", CrowdOrder::Start, async { Ok(()) }, |counts| counts.served == nodes as usize).await?;
+        let agent_processes = AgentProcesses::join(&servers, nodes).await?;
+        let mut run = Self { servers, agent_processes, phases: Vec::new(), last_event: None };
+        run.phase("register", AgentCommand::Start, async { Ok(()) }, |counts| counts.served == nodes as usize).await?;
         Ok(run)
     }
 
@@ -166,27 +166,27 @@ impl ScaleRun {
     async fn phase(
         &mut self,
         name: &'static str,
-        order: CrowdOrder,
+        order: AgentCommand,
         work: impl Future<Output = Result<(), Failure>>,
         is_done: impl Fn(&FleetCounts) -> bool,
     ) -> Result<(), Failure> {
-        let pids = [self.servers.pids(), self.crowd.pids()].concat();
+        let pids = [self.servers.pids(), self.agent_processes.pids()].concat();
         let cpu = || pids.iter().map(|pid| cpu_time(*pid)).collect::<Result<Vec<_>, _>>();
         let term = self.servers.leader().await?.1;
         let cpu_before = cpu()?;
         let began = Instant::now();
-        let before = self.crowd.order(order).await?;
+        let before = self.agent_processes.order(order).await?;
         work.await?;
         let mut nodes_lost = 0;
         let mut shown = Instant::now();
         let after = loop {
             tokio::time::sleep(Duration::from_millis(250)).await;
-            let counts = self.crowd.order(CrowdOrder::Count).await?;
+            let counts = self.agent_processes.order(AgentCommand::Count).await?;
             if is_done(&counts) {
                 break counts;
             } else if began.elapsed() > WAIT_TIMEOUT {
                 return Err(format!("{name} takes too long: {counts:?}").into());
-            } else if shown.elapsed() > CALM * 2 {
+            } else if shown.elapsed() > SETTLE_TIME * 2 {
                 shown = Instant::now();
                 progress(&(name, counts));
             }
@@ -299,12 +299,12 @@ fn with_daemon(mut spec: Spec) -> Result<Spec, Failure> {
 /// Waits until the rollouts of all services are over.
 async fn until_healthy(client: &Client, spec: &Spec) -> Result<(), Failure> {
     /// The services that are asked for at once.
-    const AT_ONCE: usize = 16;
+    const CONCURRENCY: usize = 16;
     let began = Instant::now();
     let mut services = spec.services.keys().cloned();
     let mut waits = JoinSet::new();
     loop {
-        for service in services.by_ref().take(AT_ONCE - waits.len()) {
+        for service in services.by_ref().take(CONCURRENCY - waits.len()) {
             let client = client.clone();
             waits.spawn(async move {
                 while began.elapsed() < WAIT_TIMEOUT {

@@ -15,7 +15,7 @@ use crate::Failure;
 
 /// The number of clients, and the pause of each between two requests.
 const CLIENTS: usize = 8;
-const PAUSE: Duration = Duration::from_millis(10);
+const INTERVAL: Duration = Duration::from_millis(10);
 /// The time for which a client keeps a response of DNS: its time to live.
 const TTL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -74,7 +74,7 @@ fn run(dns: SocketAddr, number: usize, is_over: &AtomicBool) -> Result<Requests,
             requests.dropped += 1;
             requests.first.get_or_insert_with(|| format!("{replica}: {error}"));
         }
-        std::thread::sleep(PAUSE);
+        std::thread::sleep(INTERVAL);
     }
     Ok(requests)
 }

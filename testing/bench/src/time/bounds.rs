@@ -10,7 +10,7 @@ use serde::Serialize;
 use crate::Failure;
 
 /// The pause between two samples.
-const PAUSE: Duration = Duration::from_millis(15);
+const INTERVAL: Duration = Duration::from_millis(15);
 
 /// The samples of one scenario.
 #[derive(Debug, Default, Serialize)]
@@ -74,13 +74,13 @@ async fn play(scenario: &ClockScenario, samples: usize) -> Result<Containment, F
     let mut result = Containment { scenario: scenario.name, ..Containment::default() };
     let mut silent_since = None;
     while result.samples < samples {
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(INTERVAL).await;
         if scenario.holdover_ppm > 0.0 && result.samples >= samples / 2 && silent_since.is_none() {
             servers.iter().for_each(|server| server.set(ServerFaults { silent: true, ..ServerFaults::default() }));
             silent_since = Some(Instant::now());
         }
         let Some(bound) = meter.measure().await.bound else {
-            if began.elapsed() > Duration::from_secs(30) + PAUSE * 2 * samples as u32 {
+            if began.elapsed() > Duration::from_secs(30) + INTERVAL * 2 * samples as u32 {
                 return Err(format!("{}: chrony does not synchronise: {}", scenario.name, chrony.log()).into());
             }
             continue;

@@ -48,7 +48,7 @@ enum TimePart {
 
 /// The parts that were measured.
 #[derive(Debug, Serialize)]
-pub(crate) struct TimeFigures {
+pub(crate) struct TimeReport {
     bounds: Option<Vec<bounds::Containment>>,
     /// The frames in a guest whose clock counts instructions, and in one with this machine's clock.
     gates: Option<Value>,
@@ -58,10 +58,10 @@ pub(crate) struct TimeFigures {
     machine: Machine,
 }
 
-pub(crate) async fn measure(common: &Common, arguments: &TimeArguments) -> Result<TimeFigures, Failure> {
+pub(crate) async fn measure(common: &Common, arguments: &TimeArguments) -> Result<TimeReport, Failure> {
     let is_wanted = |part| arguments.only.is_none_or(|only| only == part);
     let gates = |clock| is_wanted(TimePart::Gates).then(|| press(common, arguments, clock)).transpose();
-    Ok(TimeFigures {
+    Ok(TimeReport {
         bounds: if is_wanted(TimePart::Bounds) { Some(bounds::measure(arguments.samples).await?) } else { None },
         gates: gates(GuestClock::Instructions)?,
         gates_by_host_clock: gates(GuestClock::Host)?,

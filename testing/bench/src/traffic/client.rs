@@ -4,13 +4,13 @@ use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
-use super::testbed::{CLIENT, Stand};
+use super::testbed::{CLIENT, Testbed};
 use crate::Failure;
 
 /// Runs h2load, and returns the number of its requests. None may fail.
-pub(super) fn h2load(stand: &Stand, arguments: &str) -> Result<f64, Failure> {
+pub(super) fn h2load(testbed: &Testbed, arguments: &str) -> Result<f64, Failure> {
     let words: Vec<&str> = std::iter::once("h2load").chain(arguments.split_whitespace()).collect();
-    let text = String::from_utf8(stand.command((CLIENT, 1), &words).output()?.stdout)?;
+    let text = String::from_utf8(testbed.command((CLIENT, 1), &words).output()?.stdout)?;
     let count = |what: &str| text.split(what).next()?.rsplit(' ').next()?.parse::<u32>().ok();
     match (count(" succeeded"), count(" failed")) {
         (Some(succeeded @ 1..), Some(0)) => Ok(succeeded.into()),
@@ -19,12 +19,12 @@ pub(super) fn h2load(stand: &Stand, arguments: &str) -> Result<f64, Failure> {
 }
 
 /// A client with one connection. It repeats no request.
-pub(super) struct Visitor {
+pub(super) struct LoadClient {
     address: SocketAddr,
     stream: Option<BufReader<TcpStream>>,
 }
 
-impl Visitor {
+impl LoadClient {
     pub(super) const fn new(address: SocketAddr) -> Self {
         Self { address, stream: None }
     }
@@ -49,11 +49,11 @@ impl Visitor {
         Ok(())
     }
 
-    /// Sends a request every `interval` for as long as `goes_on`. Returns the time of each in milliseconds, or its error.
-    pub(super) fn repeat(&mut self, interval: Duration, goes_on: impl Fn() -> bool) -> Vec<io::Result<f64>> {
+    /// Sends a request every `interval` for as long as `should_continue`. Returns the time of each in milliseconds, or its error.
+    pub(super) fn repeat(&mut self, interval: Duration, should_continue: impl Fn() -> bool) -> Vec<io::Result<f64>> {
         let start = Instant::now();
         let mut results = Vec::new();
-        while goes_on() {
+        while should_continue() {
             std::thread::sleep((interval * results.len() as u32).saturating_sub(start.elapsed()));
             let sent = Instant::now();
             results.push(self.get().map(|()| sent.elapsed().as_secs_f64() * 1e3));

@@ -13,7 +13,7 @@ use icefield_api::{ReplicaStatus, Status};
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
 
-use super::client::Visitor;
+use super::client::LoadClient;
 use super::testbed::kilobyte;
 use crate::dev_cluster::{DevCluster, all_healthy, kill};
 use crate::{Common, Failure};
@@ -66,9 +66,9 @@ pub(super) async fn measure(common: &Common) -> Result<Vec<Disturbance>, Failure
         let start = Instant::now();
         let visit = |_| {
             let stop = Arc::clone(&stop);
-            std::thread::spawn(move || Visitor::new(address).repeat(CLIENTS.1, || !stop.load(Relaxed)))
+            std::thread::spawn(move || LoadClient::new(address).repeat(CLIENTS.1, || !stop.load(Relaxed)))
         };
-        let visitors: Vec<_> = (0..CLIENTS.0).map(visit).collect();
+        let load_clients: Vec<_> = (0..CLIENTS.0).map(visit).collect();
         tokio::time::sleep(Duration::from_secs(1)).await;
         let made = make(&cluster, change, directory.path(), &cluster.until(all_healthy).await?);
         tokio::time::sleep(Duration::from_secs(6)).await;
@@ -77,7 +77,7 @@ pub(super) async fn measure(common: &Common) -> Result<Vec<Disturbance>, Failure
         let mut failed = BTreeMap::new();
         let mut slowest_ms = 0.0;
         let mut requests = 0;
-        for result in visitors.into_iter().flat_map(|visitor| visitor.join().unwrap_or_default()) {
+        for result in load_clients.into_iter().flat_map(|visitor| visitor.join().unwrap_or_default()) {
             requests += 1;
             match result {
                 Ok(time) => slowest_ms = f64::max(slowest_ms, time.round()),

@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::client::h2load;
 use super::quantile;
-use super::testbed::{CLIENT, SERVICE, SERVICE_PORT, Stand, cpu_seconds, haproxy, nginx};
+use super::testbed::{CLIENT, SERVICE, SERVICE_PORT, Testbed, cpu_seconds, haproxy, nginx};
 use crate::{Common, Failure};
 
 /// The results of all proxies for one kind of load.
@@ -33,8 +33,8 @@ pub(super) struct Comparison {
 type Peer = (&'static str, u32, u16);
 
 pub(super) fn measure(common: &Common, rounds: usize, each: Duration) -> Result<Vec<Comparison>, Failure> {
-    let mut stand = Stand::new(common)?;
-    let peers = start(&mut stand)?;
+    let mut testbed = Testbed::new(common)?;
+    let peers = start(&mut testbed)?;
     let loads = [
         ("HTTP/1.1", "--h1", 64, false),
         ("HTTP/1.1 with TLS", "--h1", 64, true),
@@ -43,21 +43,21 @@ pub(super) fn measure(common: &Common, rounds: usize, each: Duration) -> Result<
     let mut all = Vec::new();
     for (load, protocol, clients, is_secure) in loads {
         let options = |port| format!("{protocol} -D {} {}", each.as_secs(), url(port, is_secure));
-        let full = in_turns(&peers, rounds, |(_, pid, port)| {
-            per_core(*pid, || h2load(&stand, &format!("-c {clients} {}", options(*port))))
+        let full = interleaved(&peers, rounds, |(_, pid, port)| {
+            per_core(*pid, || h2load(&testbed, &format!("-c {clients} {}", options(*port))))
         })?;
         let slowest = full.values().map(|[requests, _]| *requests).fold(f64::INFINITY, f64::min);
         let rate = (0.8 * slowest / each.as_secs_f64()).round();
-        let paced = in_turns(&peers, rounds, |(_, _, port)| Ok([p99_ms(&stand, &options(*port), clients, rate)?]))?;
+        let paced = interleaved(&peers, rounds, |(_, _, port)| Ok([p99_ms(&testbed, &options(*port), clients, rate)?]))?;
         let p99_ms: BTreeMap<_, _> = paced.into_iter().map(|(name, [p99])| (name, p99)).collect();
         let comparison = Comparison::new(load, full);
         let is_quick = meets_goal(["envoy", "haproxy"].map(|peer| p99_ms[peer] / p99_ms["icefield"]));
         all.push(Comparison { rate: Some(rate), p99_ms, met: comparison.met && is_quick, ..comparison });
     }
-    let handshakes = |port| (0..10).map(|_| h2load(&stand, &format!("--h1 -c 200 -n 200 {}", url(port, true)))).sum();
+    let handshakes = |port| (0..10).map(|_| h2load(&testbed, &format!("--h1 -c 200 -n 200 {}", url(port, true)))).sum();
     all.push(Comparison::new(
         "TLS handshakes",
-        in_turns(&peers, rounds, |(_, pid, port)| per_core(*pid, || handshakes(*port)))?,
+        interleaved(&peers, rounds, |(_, pid, port)| per_core(*pid, || handshakes(*port)))?,
     ));
     Ok(all)
 }
@@ -66,12 +66,12 @@ pub(super) fn measure(common: &Common, rounds: usize, each: Duration) -> Result<
 ///
 /// The clients of one h2load send in bursts, whose size depends on how quickly the proxy has finished their handshakes. Those of separate
 /// processes have phases of their own, so all proxies get the same kind of load.
-fn p99_ms(stand: &Stand, options: &str, clients: u32, rate: f64) -> Result<f64, Failure> {
+fn p99_ms(testbed: &Testbed, options: &str, clients: u32, rate: f64) -> Result<f64, Failure> {
     const PROCESSES: u32 = 16;
     let pace = format!("-c {} --rps {} --warm-up-time 1", clients / PROCESSES, rate / f64::from(clients));
     let times = |process: u32| -> Result<String, Failure> {
-        let log = stand.write(&format!("times-{process}"), "")?;
-        h2load(stand, &format!("{pace} --log-file {log} {options}"))?;
+        let log = testbed.write(&format!("times-{process}"), "")?;
+        h2load(testbed, &format!("{pace} --log-file {log} {options}"))?;
         Ok(std::fs::read_to_string(log)?)
     };
     let logs: io::Result<String> = std::thread::scope(|scope| {
@@ -116,7 +116,7 @@ fn per_core(process: u32, load: impl FnOnce() -> Result<f64, Failure>) -> Result
 }
 
 /// Measures each peer once a round, and returns its medians.
-fn in_turns<const N: usize>(
+fn interleaved<const N: usize>(
     peers: &[Peer],
     rounds: usize,
     measure: impl Fn(&Peer) -> Result<[f64; N], Failure>,
@@ -131,11 +131,11 @@ fn in_turns<const N: usize>(
         .collect())
 }
 
-fn start(stand: &mut Stand) -> Result<[Peer; 4], Failure> {
+fn start(testbed: &mut Testbed) -> Result<[Peer; 4], Failure> {
     let request = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=localhost \
                    -addext subjectAltName=DNS:localhost -keyout - -out -";
-    let pem = String::from_utf8(stand.command((CLIENT, 1), &Vec::from_iter(request.split(' '))).output()?.stdout)?;
-    let certificate = stand.write("secrets/site", &pem)?;
+    let pem = String::from_utf8(testbed.command((CLIENT, 1), &Vec::from_iter(request.split(' '))).output()?.stdout)?;
+    let certificate = testbed.write("secrets/site", &pem)?;
     let service = format!("{}:{SERVICE_PORT}", Hosts::address(SERVICE));
     let gateway = Arc::new(Gateway {
         routes: vec![Route::new(
@@ -148,9 +148,9 @@ fn start(stand: &mut Stand) -> Result<[Peer; 4], Failure> {
         ..Gateway::default()
     });
     let ports = [("http".parse()?, Port::Tcp(8_010)), ("https".parse()?, Port::Tcp(8_011))].into();
-    let endpoints = [("api".parse()?, vec![Stand::endpoint()?])].into();
+    let endpoints = [("api".parse()?, vec![Testbed::endpoint()?])].into();
     let envoy = EnvoyGateway { gateway: &gateway, ports: &ports, address: [0; 4].into(), endpoints: &endpoints };
-    let envoy = stand.write("envoy.json", &envoy.static_config().to_string())?;
+    let envoy = testbed.write("envoy.json", &envoy.static_config().to_string())?;
     let haproxy = haproxy(&format!(
         "listen site\nbind :8020\nbind :8021 ssl crt {certificate} alpn h2,http/1.1\noption forwardfor
         http-request set-header x-forwarded-proto %[ssl_fc,iif(https,http)]\nhttp-request set-header x-forwarded-host %[req.hdr(host)]
@@ -167,14 +167,14 @@ fn start(stand: &mut Stand) -> Result<[Peer; 4], Failure> {
             }}
         }}"
     ));
-    let haproxy = stand.write("haproxy.cfg", &haproxy)?;
-    let nginx = stand.write("nginx.conf", &nginx)?;
+    let haproxy = testbed.write("haproxy.cfg", &haproxy)?;
+    let nginx = testbed.write("nginx.conf", &nginx)?;
     let own = ProxyConfig { gateway, secrets: [("site".parse()?, pem)].into(), ..ProxyConfig::default() };
     let envoy = ["envoy", "--concurrency", "1", "--disable-hot-restart", "-l", "warn", "-c", &envoy];
     Ok([
-        ("icefield", stand.start_proxy(CLIENT, &own, &[("http", 8_000), ("https", 8_001)])?, 8_000),
-        ("envoy", stand.start((CLIENT, 0), &envoy, 8_010)?, 8_010),
-        ("haproxy", stand.start((CLIENT, 0), &["haproxy", "-f", &haproxy], 8_020)?, 8_020),
-        ("nginx", stand.start((CLIENT, 0), &["nginx", "-e", "stderr", "-p", ".", "-c", &nginx], 8_030)?, 8_030),
+        ("icefield", testbed.start_proxy(CLIENT, &own, &[("http", 8_000), ("https", 8_001)])?, 8_000),
+        ("envoy", testbed.start((CLIENT, 0), &envoy, 8_010)?, 8_010),
+        ("haproxy", testbed.start((CLIENT, 0), &["haproxy", "-f", &haproxy], 8_020)?, 8_020),
+        ("nginx", testbed.start((CLIENT, 0), &["nginx", "-e", "stderr", "-p", ".", "-c", &nginx], 8_030)?, 8_030),
     ])
 }

@@ -14,9 +14,9 @@ use icefield_spec::{
 };
 use serde::Serialize;
 
-use super::client::{Visitor, h2load};
+use super::client::{LoadClient, h2load};
 use super::quantile;
-use super::testbed::{CLIENT, SERVICE, SERVICE_PORT, Stand, cpu_seconds, haproxy, memory_mib};
+use super::testbed::{CLIENT, SERVICE, SERVICE_PORT, Testbed, cpu_seconds, haproxy, memory_mib};
 use crate::{Common, Failure};
 
 /// The address that stands for the service.
@@ -29,14 +29,14 @@ const BUSY_SECONDS: u32 = 60;
 
 #[derive(Debug, Serialize)]
 pub(super) struct MeshComparison {
-    ways: BTreeMap<&'static str, Way>,
+    ways: BTreeMap<&'static str, DataPath>,
     /// The goals that Icefield misses.
     missed: Vec<&'static str>,
 }
 
 /// The results for one way to the service.
 #[derive(Debug, Serialize)]
-struct Way {
+struct DataPath {
     /// The latency and the CPUs of both proxies at 1,000 requests a second.
     p50_ms: f64,
     p99_ms: f64,
@@ -50,8 +50,8 @@ struct Way {
 }
 
 pub(super) fn measure(common: &Common, rounds: usize, each: Duration) -> Result<MeshComparison, Failure> {
-    let mut stand = Stand::new(common)?;
-    let [own, peer] = start(&mut stand)?;
+    let mut testbed = Testbed::new(common)?;
+    let [own, peer] = start(&mut testbed)?;
     let ways: [(_, SocketAddr, &[u32]); 3] = [
         ("direct", (Hosts::address(SERVICE), SERVICE_PORT).into(), &[]),
         ("icefield", TARGET.into(), &own),
@@ -60,10 +60,10 @@ pub(super) fn measure(common: &Common, rounds: usize, each: Duration) -> Result<
     let mut results: BTreeMap<&str, Vec<[f64; 4]>> = BTreeMap::new();
     for _ in 0..rounds {
         let before = ways.map(|(.., proxies)| cpu_seconds(proxies));
-        let times = stand.within(CLIENT, || latencies(ways.map(|(_, address, _)| address), each))?;
+        let times = testbed.within(CLIENT, || latencies(ways.map(|(_, address, _)| address), each))?;
         let after = ways.map(|(.., proxies)| cpu_seconds(proxies));
         for (at, ((name, address, _), times)) in ways.into_iter().zip(times).enumerate() {
-            let answered = h2load(&stand, &format!("--h1 -c 64 -D {} http://{address}/", each.as_secs()))?;
+            let answered = h2load(&testbed, &format!("--h1 -c 64 -D {} http://{address}/", each.as_secs()))?;
             results.entry(name).or_default().push([
                 quantile(times.clone(), 0.5),
                 quantile(times, 0.99),
@@ -76,16 +76,16 @@ pub(super) fn measure(common: &Common, rounds: usize, each: Duration) -> Result<
     for (name, address, proxies) in ways {
         let [p50_ms, p99_ms, cores, most] =
             std::array::from_fn(|at| quantile(results[name].iter().map(|one| one[at]), 0.5));
-        let memory_mib = stand.within(CLIENT, || {
-            let mut visitors = Vec::from_iter((0..1_000).map(|_| Visitor::new(address)));
+        let memory_mib = testbed.within(CLIENT, || {
+            let mut load_clients = Vec::from_iter((0..1_000).map(|_| LoadClient::new(address)));
             // The buffers of a connection are all touched only after many requests.
             for _ in 0..10 {
-                visitors.iter_mut().try_for_each(Visitor::get)?;
+                load_clients.iter_mut().try_for_each(LoadClient::get)?;
             }
             Ok(memory_of(proxies))
         })?;
-        let busy_memory_mib = busy_memory_mib(&stand, address, proxies)?;
-        all.insert(name, Way { p50_ms, p99_ms, cores, most, memory_mib, busy_memory_mib });
+        let busy_memory_mib = busy_memory_mib(&testbed, address, proxies)?;
+        all.insert(name, DataPath { p50_ms, p99_ms, cores, most, memory_mib, busy_memory_mib });
     }
     let own = &all["icefield"];
     let peer = &all["haproxy"];
@@ -103,13 +103,13 @@ pub(super) fn measure(common: &Common, rounds: usize, each: Duration) -> Result<
 
 /// Sends 1,000 requests a second to each address for the time `each`, in short turns. Returns their times in milliseconds.
 fn latencies<const N: usize>(addresses: [SocketAddr; N], each: Duration) -> io::Result<[Vec<f64>; N]> {
-    let mut visitors = addresses.map(Visitor::new);
+    let mut load_clients = addresses.map(LoadClient::new);
     let mut times = addresses.map(|_| Vec::new());
     for turn in 0..each.div_duration_f64(TURN) as usize {
         // The order is reversed each time, so that a drift of the machine's speed favours no way.
         for at in (0..N).map(|at| if turn % 2 == 0 { at } else { N - 1 - at }) {
             let start = Instant::now();
-            for time in visitors[at].repeat(Duration::from_millis(1), || start.elapsed() < TURN) {
+            for time in load_clients[at].repeat(Duration::from_millis(1), || start.elapsed() < TURN) {
                 times[at].push(time?);
             }
         }
@@ -118,7 +118,7 @@ fn latencies<const N: usize>(addresses: [SocketAddr; N], each: Duration) -> io::
 }
 
 /// Keeps 1,000 connections busy, and returns the most memory that each of the proxies has meanwhile.
-fn busy_memory_mib(stand: &Stand, address: SocketAddr, proxies: &[u32]) -> Result<Vec<f64>, Failure> {
+fn busy_memory_mib(testbed: &Testbed, address: SocketAddr, proxies: &[u32]) -> Result<Vec<f64>, Failure> {
     if proxies.is_empty() {
         return Ok(Vec::new());
     }
@@ -129,7 +129,7 @@ fn busy_memory_mib(stand: &Stand, address: SocketAddr, proxies: &[u32]) -> Resul
                 most.into_iter().zip(memory_of(proxies)).map(|(most, now)| most.max(now)).collect()
             })
         });
-        h2load(stand, &format!("--h1 -c 1000 -D {BUSY_SECONDS} http://{address}/"))?;
+        h2load(testbed, &format!("--h1 -c 1000 -D {BUSY_SECONDS} http://{address}/"))?;
         measuring.join().map_err(|_| "the memory could not be measured".into())
     })
 }
@@ -140,11 +140,11 @@ fn memory_of(proxies: &[u32]) -> Vec<f64> {
 }
 
 /// Starts both pairs with the same certificates, and returns their processes.
-fn start(stand: &mut Stand) -> Result<[[u32; 2]; 2], Failure> {
+fn start(testbed: &mut Testbed) -> Result<[[u32; 2]; 2], Failure> {
     let cluster = Name::new("bench")?;
     let now = Timestamp::from_millis(UNIX_EPOCH.elapsed()?.as_secs() * 1_000);
     let authority = CertificateAuthority::create(&cluster, now)?;
-    let trusted = stand.write("authority.pem", &Bundle::from(&authority).to_pem())?;
+    let trusted = testbed.write("authority.pem", &Bundle::from(&authority).to_pem())?;
     let mut pairs = [[0; 2]; 2];
     for (at, (host, service)) in [(CLIENT, "web"), (SERVICE, "api")].into_iter().enumerate() {
         let name = service.parse::<ServiceName>()?;
@@ -153,7 +153,7 @@ fn start(stand: &mut Stand) -> Result<[[u32; 2]; 2], Failure> {
         let credential = authority.issue_for_service(&key.request()?, (&cluster, &name), now)? + &key.to_pem();
         let tls = format!(
             "ssl crt {} ca-file {trusted} verify required",
-            stand.write(&format!("{service}.pem"), &credential)?
+            testbed.write(&format!("{service}.pem"), &credential)?
         );
         let mut local = LocalService { credential, ..LocalService::default() };
         let mut targets = BTreeMap::new();
@@ -177,9 +177,9 @@ fn start(stand: &mut Stand) -> Result<[[u32; 2]; 2], Failure> {
         };
         let gateway = Arc::new(Gateway { connections: 16_000, access_log: false, ..Gateway::default() });
         let config = ProxyConfig { gateway, mesh: Some(mesh), ..ProxyConfig::default() };
-        pairs[0][at] = stand.start_proxy(host, &config, &[(Mesh::NAME, Mesh::PORT)])?;
-        let config = stand.write(&format!("{service}.cfg"), &haproxy(&sections))?;
-        pairs[1][at] = stand.start((host, 0), &["haproxy", "-f", &config], 8_000)?;
+        pairs[0][at] = testbed.start_proxy(host, &config, &[(Mesh::NAME, Mesh::PORT)])?;
+        let config = testbed.write(&format!("{service}.cfg"), &haproxy(&sections))?;
+        pairs[1][at] = testbed.start((host, 0), &["haproxy", "-f", &config], 8_000)?;
     }
     Ok(pairs)
 }

@@ -22,7 +22,7 @@ pub(super) const CLIENT: u16 = 1;
 pub(super) const SERVICE: u16 = 2;
 
 /// Two hosts with a service that answers with 1 kB.
-pub(super) struct Stand {
+pub(super) struct Testbed {
     processes: Processes,
     pub(super) hosts: Hosts,
     directory: TempDir,
@@ -49,15 +49,15 @@ pub(super) fn haproxy(sections: &str) -> String {
     format!("global\nnbthread 1\nmaxconn 4096\ndefaults\nmode http\nhttp-reuse always\n{timeouts}\n{sections}\n")
 }
 
-impl Stand {
+impl Testbed {
     /// Creates the hosts and starts the service.
     pub(super) fn new(common: &Common) -> Result<Self, Failure> {
         let hosts = Hosts::new(SERVICE)?;
         let directory = tempfile::tempdir()?;
-        let mut stand = Self { processes: Processes::default(), hosts, directory, icefield: binary(common)? };
-        let config = stand.write("service.conf", &kilobyte(&SERVICE_PORT.to_string()))?;
-        stand.start((SERVICE, 1), &["nginx", "-e", "stderr", "-p", ".", "-c", &config], SERVICE_PORT)?;
-        Ok(stand)
+        let mut testbed = Self { processes: Processes::default(), hosts, directory, icefield: binary(common)? };
+        let config = testbed.write("service.conf", &kilobyte(&SERVICE_PORT.to_string()))?;
+        testbed.start((SERVICE, 1), &["nginx", "-e", "stderr", "-p", ".", "-c", &config], SERVICE_PORT)?;
+        Ok(testbed)
     }
 
     /// Returns the only endpoint of the service.

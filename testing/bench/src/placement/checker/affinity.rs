@@ -4,7 +4,7 @@ use icefield_spec::{Affinity, ServiceName};
 
 use super::Violations;
 use super::domains::{Domain, Domains};
-use super::placed::{PlacedReplicas, Replica, WantedService};
+use super::placed::{PlacedReplicas, Replica, DesiredService};
 use super::spread::count;
 
 /// Checks the rules `affinity` and `anti_affinity`. They hold even if only one of the two services declares them, and
@@ -30,7 +30,7 @@ pub(super) fn check(placed: &PlacedReplicas<'_>, domains: &mut Domains<'_>, viol
 /// rule names.
 struct Neighbours<'a> {
     placed: &'a PlacedReplicas<'a>,
-    services: HashMap<&'a ServiceName, &'a WantedService<'a>>,
+    services: HashMap<&'a ServiceName, &'a DesiredService<'a>>,
     counts: HashMap<(ServiceName, String), BTreeMap<usize, usize>>,
 }
 
@@ -52,7 +52,7 @@ impl<'a> Neighbours<'a> {
 /// Checks that each replica has one of the other service in its domain. If the other service is itself, all must be in
 /// one domain.
 fn affinity<'a>(
-    service: &WantedService<'_>,
+    service: &DesiredService<'_>,
     own: impl Iterator<Item = &'a Replica<'a>>,
     company: &Affinity,
     domain: &Domain,
@@ -75,7 +75,7 @@ fn affinity<'a>(
 /// Checks that no replica has one of the other service in its domain. If the other service is itself, no two may share
 /// one.
 fn anti_affinity<'a>(
-    service: &WantedService<'_>,
+    service: &DesiredService<'_>,
     own: impl Iterator<Item = &'a Replica<'a>>,
     company: &Affinity,
     domain: &Domain,

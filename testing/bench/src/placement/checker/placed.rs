@@ -13,7 +13,7 @@ pub(super) struct PlacedReplicas<'a> {
     /// The replicas, sorted by service.
     pub(super) replicas: Vec<Replica<'a>>,
     /// The services, each with the range of its replicas in `replicas`.
-    pub(super) services: Vec<WantedService<'a>>,
+    pub(super) services: Vec<DesiredService<'a>>,
 }
 
 /// A placed replica.
@@ -27,7 +27,7 @@ pub(super) struct Replica<'a> {
 }
 
 /// A wanted service.
-pub(super) struct WantedService<'a> {
+pub(super) struct DesiredService<'a> {
     pub(super) name: &'a ServiceName,
     pub(super) demands: &'a [Demand],
     pub(super) range: Range<usize>,
@@ -36,7 +36,7 @@ pub(super) struct WantedService<'a> {
 }
 
 impl<'a> PlacedReplicas<'a> {
-    pub(super) fn of(&self, service: &WantedService<'_>) -> &[Replica<'a>] {
+    pub(super) fn of(&self, service: &DesiredService<'_>) -> &[Replica<'a>] {
         &self.replicas[service.range.clone()]
     }
 }
@@ -80,7 +80,7 @@ pub(super) fn locate<'a>(case: &Case<'a>, violations: &mut Violations) -> Placed
         for index in unplaced.iter().filter(|index| !wanted.contains_key(*index)) {
             violations.report(|| format!("{name}/{index} is said to fit nowhere but is not wanted"));
         }
-        services.push(WantedService { name, demands, range: start..replicas.len(), whole: placed == count });
+        services.push(DesiredService { name, demands, range: start..replicas.len(), whole: placed == count });
     }
     PlacedReplicas { hosts, replicas, services }
 }

@@ -4,7 +4,7 @@ use icefield_placement::{Schedulability, Demand, Host};
 use icefield_spec::Spread;
 
 use super::domains::{Domain, Domains};
-use super::placed::{PlacedReplicas, Replica, WantedService};
+use super::placed::{PlacedReplicas, Replica, DesiredService};
 use super::{Case, Violations, single_replica};
 
 /// Checks the rules that count a service's replicas: one per node, and the limits of a spread.
@@ -35,7 +35,7 @@ pub(super) fn check(
     }
 }
 
-fn one_per_node(service: &WantedService<'_>, replicas: &[Replica<'_>], violations: &mut Violations) {
+fn one_per_node(service: &DesiredService<'_>, replicas: &[Replica<'_>], violations: &mut Violations) {
     let mut nodes = HashSet::new();
     for replica in replicas {
         if !nodes.insert(replica.host) {
@@ -56,7 +56,7 @@ pub(super) fn count(replicas: &[Replica<'_>], domain: &Domain) -> BTreeMap<usize
 }
 
 struct Limits<'a> {
-    service: &'a WantedService<'a>,
+    service: &'a DesiredService<'a>,
     spread: &'a Spread,
     domain: &'a Domain,
     counts: &'a BTreeMap<usize, usize>,

@@ -11,7 +11,7 @@ pub(super) const MEMORY: u64 = 500 << 20;
 /// Makes equal services on equal nodes.
 pub(super) fn fleet(sizes: &Sizes) -> InitialFleet {
     let mut fleet = nodes(sizes);
-    for (number, replicas) in (0..).zip(sizes.split(Sizes::OF_A_SERVICE)) {
+    for (number, replicas) in (0..).zip(sizes.split(Sizes::REPLICAS_PER_SERVICE)) {
         fleet.add_service(name("service", number), &service(number, replicas, CPU, MEMORY));
     }
     fleet

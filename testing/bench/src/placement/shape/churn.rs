@@ -23,7 +23,7 @@ pub(super) fn run(sizes: &Sizes, inspect: bool) -> ShapeRun {
     engine.solve();
     engine.take_timings();
     let mut churn = Churn { random: Random::new(sizes.seed), oldest: 0, next: sizes.nodes, removed: BTreeSet::new() };
-    let mut batches = Batches::new(sizes.split(Sizes::OF_A_SERVICE));
+    let mut batches = Batches::new(sizes.split(Sizes::REPLICAS_PER_SERVICE));
     let mut number = 0;
     while batches.ask(&mut engine) {
         engine.solve();

@@ -27,7 +27,7 @@ pub(super) fn run(sizes: &Sizes) -> ShapeRun {
         let cpu = u64::from(low_each) * LOW_CPU + SPARE_CPU;
         fleet.add_host(host(number, cpu, u64::from(low_each) * 2 * MEMORY));
     }
-    let low = split(low_each.saturating_mul(sizes.nodes), Sizes::OF_A_SERVICE, sizes.services);
+    let low = split(low_each.saturating_mul(sizes.nodes), Sizes::REPLICAS_PER_SERVICE, sizes.services);
     for (number, replicas) in (0..).zip(low) {
         fleet.add_service(name("low", number), &service(number, replicas, LOW_CPU, MEMORY));
     }
@@ -35,7 +35,7 @@ pub(super) fn run(sizes: &Sizes) -> ShapeRun {
     engine.solve();
     let before = engine.take_timings();
 
-    for (number, replicas) in (0..).zip(split(high, Sizes::OF_A_SERVICE, sizes.services)) {
+    for (number, replicas) in (0..).zip(split(high, Sizes::REPLICAS_PER_SERVICE, sizes.services)) {
         let mut service = service(number, replicas, HIGH_CPU, MEMORY);
         service.priority = 10;
         engine.set_service(&name("high", number), vec![Demand::whole(&service)]);
@@ -46,7 +46,7 @@ pub(super) fn run(sizes: &Sizes) -> ShapeRun {
     let high_unplaced = engine.unplaced().len() as u64 - low_unplaced;
     let mut run = ShapeRun::new(&mut engine, timings, timings.total(), u64::from(high) - high_unplaced, false);
     // Replicas of low priority may stay unplaced after they were preempted, but only if no node has room for them.
-    run.impossible = low_unplaced.saturating_sub(room_for_low(&engine));
+    run.impossible = low_unplaced.saturating_sub(low_priority_capacity(&engine));
     let spare = u64::from(sizes.nodes) * SPARE_CPU;
     run.more = BTreeMap::from([
         ("high_priority", u64::from(high)),
@@ -63,7 +63,7 @@ fn is_low(service: &ServiceName) -> bool {
 
 /// Returns the number of replicas of low priority that would still fit. Only the CPU limits them, as there is enough
 /// memory.
-fn room_for_low(engine: &TimedEngine) -> u64 {
+fn low_priority_capacity(engine: &TimedEngine) -> u64 {
     let mut free: HashMap<&Name, u64> =
         engine.fleet.hosts.values().map(|host| (&host.name, host.cpu.millis())).collect();
     for service in engine.placement().services() {

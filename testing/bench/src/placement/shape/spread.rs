@@ -10,7 +10,7 @@ use crate::placement::sizes::Sizes;
 /// Makes equal services that are all spread.
 pub(super) fn fleet(sizes: &Sizes) -> InitialFleet {
     let mut fleet = basic::nodes(sizes);
-    for (number, replicas) in (0..).zip(sizes.split(Sizes::OF_A_SERVICE)) {
+    for (number, replicas) in (0..).zip(sizes.split(Sizes::REPLICAS_PER_SERVICE)) {
         let mut service = service(number, replicas, basic::CPU, basic::MEMORY);
         let zones = Spread { max_skew: Some(1), ..Spread::over("zone") };
         service.rules.spread = vec![zones, Spread::over("node")];

@@ -1,6 +1,6 @@
 use clap::ValueEnum;
 
-use super::super::shape_report::ShapeFigure;
+use super::super::shape_report::ShapeReport;
 use super::*;
 
 const SIZES: Sizes = Sizes { nodes: 40, replicas: 1_200, services: Some(12), seed: 1 };
@@ -11,8 +11,8 @@ fn every_shape_accounts_for_every_replica_and_reports_all_fields() {
         let run = shape.run(&SIZES);
         assert!(run.unplaced <= run.replicas, "{run:?}");
         assert_eq!(run.nodes, 40, "{run:?}");
-        let figure = ShapeFigure::new(*shape, &SIZES, vec![run], None).unwrap();
-        let value = serde_json::to_value(&figure).unwrap();
+        let report = ShapeReport::new(*shape, &SIZES, vec![run], None).unwrap();
+        let value = serde_json::to_value(&report).unwrap();
         assert_eq!(value["shape"], shape.to_possible_value().unwrap().get_name());
         for field in ["replicas_per_second", "placed", "seconds", "peak_memory_bytes", "violations"] {
             assert!(value[field].is_number(), "{field} of {value}");
@@ -29,19 +29,19 @@ fn the_report_uses_the_median_and_validates_every_run() {
         run.violations.count = violations;
         run
     };
-    let figure = |violations| {
+    let report = |violations| {
         let runs = vec![run(3, 0), run(1, violations), run(2, 0)];
-        serde_json::to_value(ShapeFigure::new(Shape::Basic, &SIZES, runs, None).unwrap()).unwrap()
+        serde_json::to_value(ShapeReport::new(Shape::Basic, &SIZES, runs, None).unwrap()).unwrap()
     };
-    assert_eq!((&figure(0)["seconds"], &figure(0)["met"]), (&0.002.into(), &true.into()));
-    assert_eq!((&figure(7)["violations"], &figure(7)["met"]), (&7.into(), &false.into()));
+    assert_eq!((&report(0)["seconds"], &report(0)["met"]), (&0.002.into(), &true.into()));
+    assert_eq!((&report(7)["violations"], &report(7)["met"]), (&7.into(), &false.into()));
     let mut other = run(1, 0);
     other.fingerprint += 1;
-    let differing = ShapeFigure::new(Shape::Basic, &SIZES, vec![run(1, 0)], Some(&other)).unwrap();
+    let differing = ShapeReport::new(Shape::Basic, &SIZES, vec![run(1, 0)], Some(&other)).unwrap();
     assert_eq!(serde_json::to_value(&differing).unwrap()["met"], false);
-    let broken = ShapeFigure::new(Shape::Basic, &SIZES, vec![run(1, 0)], Some(&run(1, 1))).unwrap();
+    let broken = ShapeReport::new(Shape::Basic, &SIZES, vec![run(1, 0)], Some(&run(1, 1))).unwrap();
     assert_eq!(serde_json::to_value(&broken).unwrap()["met"], false);
-    assert!(ShapeFigure::new(Shape::Basic, &SIZES, Vec::new(), None).is_none());
+    assert!(ShapeReport::new(Shape::Basic, &SIZES, Vec::new(), None).is_none());
 }
 
 #[test]

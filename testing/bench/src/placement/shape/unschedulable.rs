@@ -18,7 +18,7 @@ pub(super) fn run(sizes: &Sizes, inspect: bool) -> ShapeRun {
     let impossible = sizes.replicas / 10;
     let mut fleet = basic::nodes(sizes);
     let cores = fleet.hosts.values().map(|host| host.cpu.millis()).max().unwrap_or(0);
-    for (number, replicas) in (0..).zip(split(impossible, Sizes::OF_A_SERVICE / 2, None)) {
+    for (number, replicas) in (0..).zip(split(impossible, Sizes::REPLICAS_PER_SERVICE / 2, None)) {
         let large = number % 2 == 0;
         let cpu = if large { cores + 5_000 } else { basic::CPU };
         let mut service = service(number, replicas, cpu, basic::MEMORY);
@@ -31,7 +31,7 @@ pub(super) fn run(sizes: &Sizes, inspect: bool) -> ShapeRun {
     engine.solve();
     engine.take_timings();
 
-    let possible = split(sizes.replicas - impossible, Sizes::OF_A_SERVICE, sizes.services);
+    let possible = split(sizes.replicas - impossible, Sizes::REPLICAS_PER_SERVICE, sizes.services);
     let mut batches = Batches::new(possible);
     let mut number = 0;
     while batches.ask(&mut engine) {

@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use self::agents::AgentCost;
 use super::agent::Agent;
 use super::fleet::{FleetCounts, SimulatedFleet};
-use super::{CALM, WAIT_TIMEOUT, allow_connections, spec, steady, until_healthy};
+use super::{SETTLE_TIME, WAIT_TIMEOUT, allow_connections, spec, steady, until_healthy};
 use crate::dev_cluster::DevCluster;
 use crate::machine::Machine;
 use crate::server_group::{ServerGroup, token};
@@ -176,7 +176,7 @@ async fn run(common: &Common, arguments: ObserveArguments, history: Option<&Path
         fleet.is_sampling.send_replace(true);
         until(&fleet, |counts| counts.samples >= nodes as usize).await?;
     }
-    tokio::time::sleep(CALM).await;
+    tokio::time::sleep(SETTLE_TIME).await;
     let leader = servers.leader().await?;
     let at = servers.addresses.iter().position(|address| *address == leader).ok_or("an unknown server leads")?;
     let before = fleet.counts().clone();
