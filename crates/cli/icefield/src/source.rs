@@ -140,10 +140,10 @@ impl Source {
 
     /// Evaluates the file. Errors are shown on stderr and counted in the returned error.
     pub(crate) fn load(&self) -> Result<Evaluated, CommandError> {
-        self.evaluate()?.map_err(|mistakes| {
-            output::print_to_stderr(&format!("{}\n", mistakes.text.trim_end()));
-            let many = if mistakes.count == 1 { "one error" } else { "errors" };
-            let number = if mistakes.count == 1 { String::new() } else { format!("{} ", mistakes.count) };
+        self.evaluate()?.map_err(|errors| {
+            output::print_to_stderr(&format!("{}\n", errors.text.trim_end()));
+            let many = if errors.count == 1 { "one error" } else { "errors" };
+            let number = if errors.count == 1 { String::new() } else { format!("{} ", errors.count) };
             CommandError::new(format!("{} has {number}{many}", self.path.display()))
         })
     }

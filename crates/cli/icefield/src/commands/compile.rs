@@ -317,12 +317,12 @@ pub(crate) fn write_texts(files: Vec<NamedText>, directory: &Path, function: &st
 fn place(spec: &ResolvedSpec, allow_unplaced: bool) -> Result<Placement, CommandError> {
     let (Solution { unplaced, .. }, placement) = place_offline(spec);
     if !unplaced.is_empty() && !allow_unplaced {
-        return Err(refusal(&unplaced));
+        return Err(unschedulable_error(&unplaced));
     }
     Ok(placement)
 }
 
-fn refusal(unplaced: &[Unplaced]) -> CommandError {
+fn unschedulable_error(unplaced: &[Unplaced]) -> CommandError {
     let error = CommandError::new(format!("{} replicas are unschedulable; nothing was written", unplaced.len()));
     let error = unplaced.iter().take(3).fold(error, |error, unplaced| {
         let reasons: Vec<String> =

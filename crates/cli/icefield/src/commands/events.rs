@@ -52,26 +52,26 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &EventsArgs) -> Result<u8, C
             return Ok(0);
         }
         let start = connect::now();
-        let mut answer = client.events(None, connect::NO_WAIT).await?;
-        let mut seen = answer.events.last().map_or(0, |event| event.number);
-        answer.events.retain(|event| arguments.filter.matches(event));
+        let mut response = client.events(None, connect::NO_WAIT).await?;
+        let mut seen = response.events.last().map_or(0, |event| event.number);
+        response.events.retain(|event| arguments.filter.matches(event));
         if let Some(last) = arguments.last {
-            answer.events.drain(..answer.events.len().saturating_sub(last));
+            response.events.drain(..response.events.len().saturating_sub(last));
         }
         if arguments.json.json && !arguments.follow {
-            output::json(&answer)?;
+            output::json(&response)?;
             return Ok(0);
         }
         if !arguments.json.json {
-            connect::warn_if_stale(answer.stale.as_ref());
+            connect::warn_if_stale(response.stale.as_ref());
         }
         // Earlier lines stay on the screen, so the columns can only become wider.
         let mut width = 16;
         let mut dated = false;
         loop {
-            dated |= answer.events.iter().any(|event| !render::is_of_day(event.at, start));
-            width = answer.events.iter().map(|event| event.subject.chars().count()).fold(width, usize::max);
-            for event in &answer.events {
+            dated |= response.events.iter().any(|event| !render::is_of_day(event.at, start));
+            width = response.events.iter().map(|event| event.subject.chars().count()).fold(width, usize::max);
+            for event in &response.events {
                 if arguments.json.json {
                     output::json_line(event)?;
                 } else {
@@ -82,14 +82,14 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &EventsArgs) -> Result<u8, C
                 return Ok(0);
             }
             let mut outage = Outage::default();
-            answer = loop {
+            response = loop {
                 match client.events(Some(seen), MAX_WAIT).await {
                     Err(error) if error.is_transient() => outage.pause_and_warn().await,
-                    answer => break answer?,
+                    response => break response?,
                 }
             };
-            seen = answer.events.last().map_or(seen, |event| event.number);
-            answer.events.retain(|event| arguments.filter.matches(event));
+            seen = response.events.last().map_or(seen, |event| event.number);
+            response.events.retain(|event| arguments.filter.matches(event));
         }
     })
 }

@@ -38,19 +38,19 @@ impl ExplainArgs {
 pub(crate) fn run(cluster: &ClusterArgs, arguments: &ExplainArgs) -> Result<u8, CommandError> {
     let (service, index) = service_or_replica(&arguments.what)?;
     let client = connect::require_for_read(cluster, arguments.stale)?;
-    let mut answer = connect::runtime()?.block_on(fetch_explanation(&client, &service))?;
-    let service = answer.service.clone();
+    let mut response = connect::runtime()?.block_on(fetch_explanation(&client, &service))?;
+    let service = response.service.clone();
     if let Some(index) = index {
-        answer.replicas.retain(|replica| replica.explanation.replica.index == index);
-        if answer.replicas.is_empty() {
+        response.replicas.retain(|replica| replica.explanation.replica.index == index);
+        if response.replicas.is_empty() {
             return Err(CommandError::new(format!("{service} has no replica {index}")));
         }
     }
     if arguments.json.json {
-        output::json(&answer)?;
+        output::json(&response)?;
     } else {
-        output::print(&render::explanation(&answer, ""))?;
-        connect::warn_if_stale(answer.stale.as_ref());
+        output::print(&render::explanation(&response, ""))?;
+        connect::warn_if_stale(response.stale.as_ref());
     }
     Ok(0)
 }
@@ -61,6 +61,6 @@ async fn fetch_explanation(client: &Client, service: &ServiceName) -> Result<Ser
             let status = client.status(None, connect::NO_WAIT).await?;
             Err(unknown_service(service.as_str(), status.services.iter().map(|known| known.name.as_str())))
         }
-        answer => Ok(answer?),
+        response => Ok(response?),
     }
 }

@@ -80,8 +80,8 @@ pub(crate) fn run(arguments: &ImportArgs) -> Result<u8, CommandError> {
     output::print_to_stderr(&format!("evaluating {} …\n", names.join(", ")));
     let mut configurations = BTreeMap::new();
     let mut failures = BTreeMap::new();
-    for (name, answer) in evaluate(&nix, &flake, &names, arguments.impure) {
-        match answer {
+    for (name, response) in evaluate(&nix, &flake, &names, arguments.impure) {
+        match response {
             Ok(configuration) => {
                 configurations.insert(name, configuration);
             }
@@ -131,8 +131,8 @@ fn evaluate(nix: &Nix, flake: &str, names: &[String], impure: bool) -> Vec<(Stri
                 loop {
                     let next = left.lock().next();
                     let Some(name) = next else { return };
-                    let answer = nix.configuration(flake, name, impure);
-                    done.lock().push((name.clone(), answer));
+                    let response = nix.configuration(flake, name, impure);
+                    done.lock().push((name.clone(), response));
                 }
             });
         }

@@ -153,8 +153,8 @@ async fn ended(client: &Client, job: &ServiceName, run: u64) -> Result<u8, Comma
 }
 
 /// Adds a spelling suggestion to a job-not-found error.
-async fn known<T>(client: &Client, answer: Result<T, ClientError>, job: &ServiceName) -> Result<T, CommandError> {
-    match answer {
+async fn known<T>(client: &Client, response: Result<T, ClientError>, job: &ServiceName) -> Result<T, CommandError> {
+    match response {
         Err(ClientError::Rejected(body)) if body.code == ErrorCode::NotFound => {
             let jobs = client.jobs().await?.jobs;
             let error = CommandError::new(body.message);
@@ -163,6 +163,6 @@ async fn known<T>(client: &Client, answer: Result<T, ClientError>, job: &Service
                 None => error.hint("`icefield job list` shows the jobs"),
             })
         }
-        answer => Ok(answer?),
+        response => Ok(response?),
     }
 }

@@ -139,13 +139,13 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RolloutArgs) -> Result<u8, 
                 };
                 match client.rollout(service, action).await {
                     Err(error) => return Err(with_hint(&client, service, error).await),
-                    Ok(answer) if of.json.json => return output::json(&answer).map(|()| 0),
-                    Ok(answer) => match followed {
+                    Ok(response) if of.json.json => return output::json(&response).map(|()| 0),
+                    Ok(response) => match followed {
                         Some(arguments) => {
                             let state_of = if action == RolloutAction::Retry { retry_state } else { undo_state };
                             return follow(&client, service, arguments, state_of).await;
                         }
-                        None => answer.rollout,
+                        None => response.rollout,
                     },
                 }
             }
@@ -154,8 +154,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &RolloutArgs) -> Result<u8, 
                 return Err(CommandError::new("a base can only roll back to its last good system").hint(hint));
             }
             (RolloutTarget::Base(base), None) => match client.base_rollout(base, action).await? {
-                answer if of.json.json => return output::json(&answer).map(|()| 0),
-                answer => answer.rollout,
+                response if of.json.json => return output::json(&response).map(|()| 0),
+                response => response.rollout,
             },
         };
         output::line(&outcome_message(action, &of.of, &rollout))?;
@@ -233,11 +233,11 @@ fn status(cluster: &ClusterArgs, of: Option<&str>, json: JsonArgs, stale: StaleA
         status.services.retain(|known| known.name == service);
     }
     if json.json {
-        let mut answer = json!({ "schema": status.schema, "services": status.services, "bases": status.bases });
+        let mut response = json!({ "schema": status.schema, "services": status.services, "bases": status.bases });
         if let Some(stale) = &status.stale {
-            answer["stale"] = json!(stale);
+            response["stale"] = json!(stale);
         }
-        output::json(&answer)?;
+        output::json(&response)?;
         return Ok(0);
     }
     let mut parts = Vec::new();

@@ -62,20 +62,20 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &SecretArgs) -> Result<u8, C
                 let value = value(file.as_ref())?;
                 let namespace = resolve_namespace(&client, namespace.clone()).await?;
                 let request = SecretRequest { name: name.clone(), namespace, value };
-                let answer = client.set_secret(&request).await?;
-                let version = answer.version;
+                let response = client.set_secret(&request).await?;
+                let version = response.version;
                 let of = |what: &str, names: &[ServiceName]| match names {
                     [] => String::new(),
                     names => {
                         format!("; {what} {}", names.iter().map(ServiceName::as_str).collect::<Vec<_>>().join(", "))
                     }
                 };
-                output::line(&match answer.changed {
+                output::line(&match response.changed {
                     false => format!("{name} is unchanged (version {version})"),
                     true => format!(
                         "{name} is set (version {version}){}{}",
-                        of("rolling out to", &answer.services),
-                        of("pending until the next apply for", &answer.kept)
+                        of("rolling out to", &response.services),
+                        of("pending until the next apply for", &response.kept)
                     ),
                 })?;
             }

@@ -252,7 +252,7 @@ impl Session<'_> {
         let mut work = tokio::task::spawn_blocking(move || {
             let mut evaluated = match source.evaluate()? {
                 Ok(evaluated) => evaluated,
-                Err(mistakes) => return Ok(Err(mistakes)),
+                Err(errors) => return Ok(Err(errors)),
             };
             let scope = Scope { directory: source.directory(), bases: false };
             let listener = BuildLines { lines, stop };
@@ -289,9 +289,9 @@ impl Session<'_> {
     ) -> Result<Option<TrackedApply>, CommandError> {
         let evaluated = match self.evaluate().await {
             Ok(Ok(evaluated)) => evaluated,
-            Ok(Err(mistakes)) => {
-                files.follow(mistakes.files);
-                self.live.note(mistakes.text.trim_end())?;
+            Ok(Err(errors)) => {
+                files.follow(errors.files);
+                self.live.note(errors.text.trim_end())?;
                 self.live.note(&format!("{} the cluster is unchanged", style("!").yellow()))?;
                 return Ok(None);
             }

@@ -77,13 +77,13 @@ async fn download(url: &str, to: &Path) -> Result<(), CommandError> {
     let http = if url.starts_with("http://") { Http::new(options, None) } else { connect::public_http(options)? };
     let load = async {
         let late = || CommandError::new(format!("download of {url} stalled for {} seconds", READ_TIMEOUT.as_secs()));
-        let answer = timeout(READ_TIMEOUT, http.client().get(url).send()).await.map_err(|_| late())?;
-        let mut answer =
-            answer.and_then(|answer| answer.error_for_status()).map_err(|error| failed(&error.without_url()))?;
+        let response = timeout(READ_TIMEOUT, http.client().get(url).send()).await.map_err(|_| late())?;
+        let mut response =
+            response.and_then(|response| response.error_for_status()).map_err(|error| failed(&error.without_url()))?;
         let mut file = io::BufWriter::new(File::create_new(to)?);
         let mut size = 0;
         while let Some(piece) =
-            timeout(READ_TIMEOUT, answer.chunk()).await.map_err(|_| late())?.map_err(|error| failed(&error.without_url()))?
+            timeout(READ_TIMEOUT, response.chunk()).await.map_err(|_| late())?.map_err(|error| failed(&error.without_url()))?
         {
             size += piece.len() as u64;
             if size > MAX_PACKAGE_SIZE {

@@ -47,13 +47,13 @@ impl Pipeline<'_> {
         let step = BuildStep::Evaluate { team, branch: commit.branch.clone(), variables: commit.variables.clone() };
         let mut job = BuildJob { directory: commit.source.1.to_owned(), policy, step };
         let mut scratch = session.new_path("scratch");
-        let mut answer = self.run(&job, commit.source.0, &session.new_path("work"), &scratch)?;
-        if answer.packages.is_none() {
-            let logins = required_logins(&mut answer.spec).into_iter().map(|request| {
+        let mut response = self.run(&job, commit.source.0, &session.new_path("work"), &scratch)?;
+        if response.packages.is_none() {
+            let logins = required_logins(&mut response.spec).into_iter().map(|request| {
                 let login = session.wait(self.client.registry_login(&request))?;
                 Ok::<_, CommandError>((request, login))
             });
-            job.step = BuildStep::Build { logins: logins.collect::<Result<_, _>>()?, spec: Box::new(answer.spec) };
+            job.step = BuildStep::Build { logins: logins.collect::<Result<_, _>>()?, spec: Box::new(response.spec) };
             let team = commit.stack.map(StackName::team);
             let waiting = || (self.say)("… waiting for other builds on this server");
             // A team's builds are serialized, because they share a directory. That also keeps one team from taking all builders.
@@ -62,9 +62,9 @@ impl Pipeline<'_> {
             let builders = std::thread::available_parallelism().map_or(2, usize::from).max(2);
             let _builder = session.directories.lock("builder", builders, &session.stop, waiting)?;
             scratch = session.new_path("scratch");
-            answer = self.run(&job, commit.source.0, &session.directories.builds(team)?, &scratch)?;
+            response = self.run(&job, commit.source.0, &session.directories.builds(team)?, &scratch)?;
         }
-        let BuildResponse { spec, packages } = answer;
+        let BuildResponse { spec, packages } = response;
         // This drops all bases, whose systems are taken over unchecked.
         let spec = if commit.stack.is_some() { spec.into_workloads() } else { spec };
         // Otherwise the name of another team's package or closure would be enough to run it, and so to read it.
@@ -106,7 +106,7 @@ impl Pipeline<'_> {
         match sandbox
             .run(&command, &input, self.say, |output| receive(output, &packages, job.policy.build_disk.get()))?
         {
-            (Ok(answer), true) => Ok(answer),
+            (Ok(response), true) => Ok(response),
             // The worker ends with an error, too, if its response is not read to the end.
             (Err(error), _) if error.kind() != io::ErrorKind::UnexpectedEof => {
                 Err(CommandError::caused_by("invalid build result", &error))
@@ -185,9 +185,9 @@ fn receive(output: &mut dyn Read, packages: &Packages, most: u64) -> io::Result<
     if output.by_ref().take(MAX_SPEC_SIZE).read_line(&mut line)? == 0 {
         return Err(io::ErrorKind::UnexpectedEof.into());
     }
-    let answer: BuildResponse = serde_json::from_str(&line).map_err(io::Error::other)?;
+    let response: BuildResponse = serde_json::from_str(&line).map_err(io::Error::other)?;
     let mut part = vec![0; FilePart::MAX_BYTES];
-    for (path, size) in answer.packages.iter().flatten() {
+    for (path, size) in response.packages.iter().flatten() {
         let name = path.base_name().parse().map_err(io::Error::other)?;
         for at in (0..*size).step_by(part.len()) {
             let part = &mut part[..(size - at).min(FilePart::MAX_BYTES as u64) as usize];
@@ -198,5 +198,5 @@ fn receive(output: &mut dyn Read, packages: &Packages, most: u64) -> io::Result<
             return Err(io::Error::other(format!("the package {} is incomplete", path.short())));
         }
     }
-    Ok(answer)
+    Ok(response)
 }

@@ -28,19 +28,19 @@ impl Deployer for Deploys<'_> {
         let sent = open_packages(&self.session.packages()).and_then(|packages| {
             Ok(self.session.wait(send_from(&packages, &self.session.client, [package], |_| {}))?)
         });
-        sent.map_err(|error| refusal(&error))
+        sent.map_err(|error| without_hints(&error))
     }
 
     fn deploy(&self, deploy: &Deploy<'_>) -> Result<(), PushError> {
         let say = |text: &str| deploy.progress.say(&safe_for_terminal(text));
         let Self { session, build_settings } = *self;
         let pipeline = Pipeline { session, build_settings, client: &session.client, lease: deploy.lease, say: &say };
-        pipeline.deploy(deploy).map_err(|error| refusal(&error))
+        pipeline.deploy(deploy).map_err(|error| without_hints(&error))
     }
 }
 
 /// Returns an error with its causes, but without the hints, which are for the command line.
-fn refusal(error: &CommandError) -> PushError {
+fn without_hints(error: &CommandError) -> PushError {
     PushError::Refused(error.lines().collect::<Vec<_>>().join("\n"))
 }
 

@@ -222,7 +222,7 @@ impl Round<'_> {
         if edits.is_empty() {
             return Ok(None);
         }
-        let files = declaration_files(source, Path::new(&self.source.directory));
+        let files = config_files(source, Path::new(&self.source.directory));
         let (mut changed, mut lines): (BTreeMap<PathBuf, String>, Vec<String>) = Default::default();
         for change in edits {
             let edited = files
@@ -289,7 +289,7 @@ fn pinned_digests(spec: &mut Spec) -> Vec<Edit> {
 }
 
 /// Returns the texts of the Starlark files in `directory` and below, by their paths within `source`. No link is followed.
-fn declaration_files(source: &Path, directory: &Path) -> BTreeMap<PathBuf, String> {
+fn config_files(source: &Path, directory: &Path) -> BTreeMap<PathBuf, String> {
     /// The maximum number of bytes that are read in all.
     const MAX_BYTES: u64 = 16 << 20;
     let mut files = BTreeMap::new();

@@ -57,7 +57,7 @@ pub(super) fn units(spec: &mut Spec) -> impl Iterator<Item = (Option<&Name>, &mu
 
 /// Runs a job, and returns the exit code.
 pub(crate) fn work(job: BuildJob, build: BuildOptions) -> u8 {
-    let Err(error) = answer(job, build) else { return 0 };
+    let Err(error) = respond(job, build) else { return 0 };
     // The pusher can neither read the server's files nor give it options.
     for line in error.text().lines().filter(|line| !(line.starts_with("hint:") && line.contains("--"))) {
         say(&line.split("; the full log is in").next().unwrap_or(line).replace("/source/", ""));
@@ -69,14 +69,14 @@ fn say(line: &str) {
     output::print_to_stderr(&format!("{line}\n"));
 }
 
-fn answer(BuildJob { directory, policy, step }: BuildJob, mut build: BuildOptions) -> Result<(), CommandError> {
+fn respond(BuildJob { directory, policy, step }: BuildJob, mut build: BuildOptions) -> Result<(), CommandError> {
     let directory = packages::within(Path::new("/source"), &directory)?;
     let mut spec = match step {
         BuildStep::Evaluate { team, branch, variables } => {
             let is_team = team.is_some();
             let evaluated = find_source(&directory, team.map(|team| *team), &branch, variables, &policy)?.evaluate()?;
             let mut spec = evaluated
-                .inspect_err(|mistakes| say(mistakes.text.trim_end()))
+                .inspect_err(|errors| say(errors.text.trim_end()))
                 .map_err(|_| CommandError::silent())?
                 .spec;
             customise(&mut spec, if is_team { policy.customise.as_ref() } else { None })?;
@@ -117,8 +117,8 @@ fn answer(BuildJob { directory, policy, step }: BuildJob, mut build: BuildOption
     Ok(output.flush()?)
 }
 
-fn write(answer: &BuildResponse) -> Result<(), CommandError> {
-    Ok(writeln!(io::stdout(), "{}", serde_json::to_string(answer).map_err(io::Error::other)?)?)
+fn write(respond: &BuildResponse) -> Result<(), CommandError> {
+    Ok(writeln!(io::stdout(), "{}", serde_json::to_string(respond).map_err(io::Error::other)?)?)
 }
 
 /// Returns the commit's config file, or generates one, and prints which.

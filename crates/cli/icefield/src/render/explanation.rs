@@ -10,10 +10,10 @@ use crate::render::{Table, count};
 const MAX_DETAILED: usize = 3;
 
 /// Explains why each replica of a service is where it is. `option` is added to the command that it suggests.
-pub fn explanation(answer: &ServiceExplanation, option: &str) -> String {
-    let replicas = &answer.replicas;
+pub fn explanation(response: &ServiceExplanation, option: &str) -> String {
+    let replicas = &response.replicas;
     if replicas.is_empty() {
-        return format!("{} has no replica\n", answer.service);
+        return format!("{} has no replica\n", response.service);
     }
     let mut blocks = Vec::new();
     let placed: Vec<_> = replicas.iter().filter(|replica| replica.explanation.assignment.is_some()).collect();

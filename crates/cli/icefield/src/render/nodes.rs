@@ -28,8 +28,8 @@ fn without_limits(nodes: &[NodeStatus]) -> Option<&str> {
 }
 
 /// Describes a node's problem with a log sink.
-fn log_sink(trouble: &LogSinkFailure) -> Vec<String> {
-    let LogSinkFailure { sink, failure, refused, refusal, lost } = trouble;
+fn log_sink(problem: &LogSinkFailure) -> Vec<String> {
+    let LogSinkFailure { sink, failure, refused, refusal, lost } = problem;
     let mut notes = Vec::new();
     notes.extend(failure.iter().map(|reason| format!("log sink {sink} is failing: {reason}")));
     if *refused > 0 {

@@ -113,10 +113,10 @@ fn get(from: &str, name: &str) -> Result<Option<String>, CommandError> {
             CommandError::caused_by(format!("cannot reach {url}"), &error)
                 .hint("is the cache running? Start one with `icefield cache serve`, or select another with --from")
         };
-        let answer = http.client().get(format!("{url}/{name}")).send().await.map_err(failed)?;
-        match answer.status().as_u16() {
+        let response = http.client().get(format!("{url}/{name}")).send().await.map_err(failed)?;
+        match response.status().as_u16() {
             200 => {
-                let text = read_body(answer, MAX_RESPONSE_SIZE).await.map_err(failed)?;
+                let text = read_body(response, MAX_RESPONSE_SIZE).await.map_err(failed)?;
                 Ok(Some(String::from_utf8_lossy(&text).into_owned()))
             }
             404 => Ok(None),

@@ -72,8 +72,8 @@ async fn has_secrets(client: &Client) -> Result<bool, CommandError> {
 /// Fetches the cluster's encryption key, if there is one. It is sealed to this process in transit.
 async fn key(client: &Client) -> Result<Option<RecoveryKey>, CommandError> {
     let own = ServerKey::generate();
-    let answer = client.backup_key(&BackupKeyRequest { public: own.public().to_string() }).await?;
-    let Some(sealed) = answer.sealed else { return Ok(None) };
+    let response = client.backup_key(&BackupKeyRequest { public: own.public().to_string() }).await?;
+    let Some(sealed) = response.sealed else { return Ok(None) };
     let key = RecoveryKey::answered(&own, &sealed);
     key.map(Some).map_err(|error| CommandError::caused_by("cannot read the encryption key", &error))
 }

@@ -143,7 +143,7 @@ pub(super) fn destroy(arguments: &DestroyArgs) -> Result<(), CommandError> {
             site.client().and_then(|client| match runtime.block_on(client.node(name, NodeAction::ForceRemove)) {
                 // It has never joined.
                 Err(ClientError::Rejected(body)) if body.code == ErrorCode::NotFound => Ok(()),
-                answer => Ok(answer.map(drop)?),
+                response => Ok(response.map(drop)?),
             });
         if let Err(error) = removed {
             output::report(

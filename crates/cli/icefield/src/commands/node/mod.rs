@@ -85,16 +85,16 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &NodeArgs) -> Result<u8, Com
         NodeCommand::List { clocks, json, stale } => {
             let status = runtime.block_on(client.stale(stale.stale).status(None, connect::NO_WAIT))?;
             if json.json {
-                let mut answer = json!({ "schema": status.schema, "nodes": status.nodes });
+                let mut response = json!({ "schema": status.schema, "nodes": status.nodes });
                 let of_nodes = status.conditions.iter().filter(|condition| condition.subject.starts_with("node/"));
                 let conditions: Vec<_> = of_nodes.collect();
                 if !conditions.is_empty() {
-                    answer["conditions"] = json!(conditions);
+                    response["conditions"] = json!(conditions);
                 }
                 if let Some(stale) = &status.stale {
-                    answer["stale"] = json!(stale);
+                    response["stale"] = json!(stale);
                 }
-                output::json(&answer)?;
+                output::json(&response)?;
             } else {
                 let table = if *clocks { render::clocks } else { render::nodes };
                 output::print(&table(&status.nodes, &status.conditions))?;
@@ -180,9 +180,9 @@ async fn history(client: &Client, node: &Name) -> Result<NodeHistory, CommandErr
 pub(super) async fn with_hint<T>(
     client: &Client,
     node: &Name,
-    answer: Result<T, ClientError>,
+    response: Result<T, ClientError>,
 ) -> Result<T, CommandError> {
-    match answer {
+    match response {
         Err(ClientError::Rejected(body)) if body.code == ErrorCode::NotFound => {
             let status = client.status(None, connect::NO_WAIT).await?;
             let error = CommandError::new(body.message);
@@ -191,6 +191,6 @@ pub(super) async fn with_hint<T>(
                 None => error.hint("`icefield node list` shows the nodes"),
             })
         }
-        answer => Ok(answer?),
+        response => Ok(response?),
     }
 }

@@ -39,8 +39,8 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ScaleArgs) -> Result<u8, Co
     connect::runtime()?.block_on(async {
         let request = ScaleRequest { replicas: *replicas, allow_unplaced: *allow_unplaced };
         let service = &full_name(&client, service).await?;
-        let answer = match client.scale(service, &request).await {
-            Ok(answer) => answer,
+        let response = match client.scale(service, &request).await {
+            Ok(response) => response,
             Err(_) if is_job(&client, service).await => {
                 return Err(CommandError::new(format!("{service} is a job and cannot be scaled")));
             }
@@ -50,14 +50,14 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &ScaleArgs) -> Result<u8, Co
             .spec()
             .await?
             .is_some_and(|spec| spec.services.get(service).is_some_and(|own| own.autoscale.is_some()));
-        output::line(&match &answer.scale {
+        output::line(&match &response.scale {
             Some(_) if is_auto => format!(
                 "{service} keeps {} until `icefield service scale {service} --reset`",
-                render::count(answer.replicas.into(), "replica")
+                render::count(response.replicas.into(), "replica")
             ),
             None if is_auto => format!("autoscaling of {service} is enabled again"),
             Some(scale) => render::scaled(service, scale),
-            None => format!("{service} is reset to the {} in its file", render::count(answer.replicas.into(), "replica")),
+            None => format!("{service} is reset to the {} in its file", render::count(response.replicas.into(), "replica")),
         })?;
         follow(&client, service, arguments.follow, |service| scale_state(service, *allow_unplaced)).await
     })
