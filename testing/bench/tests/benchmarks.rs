@@ -72,6 +72,6 @@ mod platforms {
         let report = measure(&["failover", "--cuts", "3", "--stalls", "5"]);
         assert!(report["false_alarms"] == 0 && report["disturbed_by_stalls"] == 0, "{report:#}");
         // A short cut may end before the witnesses have been asked, but not all three do.
-        assert!(report["taken_back"].as_u64() > Some(0), "{report:#}");
+        assert!(report["readopted"].as_u64() > Some(0), "{report:#}");
     }
 }

@@ -134,7 +134,7 @@ fn workloads_behave_the_same_on_both_platforms() {
         format!("{}:{}", text(&spec["clusterIP"]), spec["ports"][0]["port"]).parse().unwrap()
     };
     let other = SYSTEMS.map(|(description, name, ..)| (description, ask(name, address("conformance", name))));
-    check_table("answers", &own, &other.into());
+    check_table("workloads", &own, &other.into());
 
     // A closure runs from the node's store, in an image that has nothing.
     let closure = format!(

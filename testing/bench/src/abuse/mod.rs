@@ -48,7 +48,7 @@ pub(crate) struct Abuse {
     /// The reactions of a server with TLS to broken handshakes and unknown certificates.
     certificates: Certificates,
     /// The reactions of a server and an agent to clients that never finish.
-    crowds: ConnectionFlood,
+    flood: ConnectionFlood,
     /// True if all goals are met.
     met: bool,
     /// The fields that miss their goals.
@@ -90,7 +90,7 @@ pub(crate) async fn measure(common: &Common, requests: usize, seed: u64) -> Resu
     let crashes = group.ended();
     drop(group);
     let certificates = certificates::measure(common, requests / 10, &mut random).await?;
-    let crowds = connection_flood::measure(common).await?;
+    let flood = connection_flood::measure(common).await?;
 
     let mut outcomes: BTreeMap<String, usize> = BTreeMap::new();
     for (outcome, count) in families.values().flatten() {
@@ -104,7 +104,7 @@ pub(crate) async fn measure(common: &Common, requests: usize, seed: u64) -> Resu
         ("clients", clients.values().all(|stats| stats.failed == 0)),
         ("certificates", certificates.met()),
         ("certificates.memory_after_mib", certificates.growth_mib() <= MAX_GROWTH_MIB),
-        ("crowds", crowds.met()),
+        ("flood", flood.met()),
     ];
     let missed: Vec<&str> = goals.into_iter().filter(|(_, is_met)| !is_met).map(|(name, _)| name).collect();
     Ok(Abuse {
@@ -123,7 +123,7 @@ pub(crate) async fn measure(common: &Common, requests: usize, seed: u64) -> Resu
         met: missed.is_empty(),
         missed,
         certificates,
-        crowds,
+        flood,
         machine: Machine::this(),
     })
 }

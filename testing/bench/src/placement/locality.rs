@@ -95,7 +95,7 @@ pub(crate) fn measure_locality(arguments: &LocalityArguments) -> LocalityReport 
     let is_valid = layouts.iter().all(|layout| layout.violations == 0 && layout.unplaced == 0);
     let [without_cost, first_placement, rebalanced, declared_later] = layouts;
     LocalityReport {
-        name: "talk",
+        name: "locality",
         nodes: talking.hosts.len(),
         services: talking.services.len(),
         replicas: talking.wanted(),

@@ -92,7 +92,7 @@ pub(super) fn measure(common: &Common, rounds: usize, each: Duration) -> Result<
     let goals = [
         ("p50", own.p50_ms < peer.p50_ms),
         ("p99", own.p99_ms < peer.p99_ms),
-        ("processor", own.cores < peer.cores),
+        ("cpu", own.cores < peer.cores),
         ("throughput", own.most >= peer.most),
     ];
     Ok(MeshComparison {
