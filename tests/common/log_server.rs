@@ -11,9 +11,9 @@ use serde_json::Value;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SinkBehavior {
     /// It accepts everything.
-    Kind,
+    Healthy,
     /// It refuses requests that contain this text, as a whole.
-    Refusing(&'static str),
+    Rejecting(&'static str),
     /// It says that it is busy.
     Busy,
     /// It accepts everything, with a response that never ends.
@@ -31,7 +31,7 @@ impl LogServer {
     pub(crate) fn start() -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let behavior = Arc::new(Mutex::new(SinkBehavior::Kind));
+        let behavior = Arc::new(Mutex::new(SinkBehavior::Healthy));
         let accepted = Arc::new(Mutex::new(Vec::new()));
         let server = Self { address, behavior: Arc::clone(&behavior), accepted: Arc::clone(&accepted) };
         std::thread::spawn(move || {
@@ -71,8 +71,8 @@ fn serve(mut stream: &TcpStream, behavior: &Mutex<SinkBehavior>, accepted: &Mute
         let text = String::from_utf8(body).unwrap();
         let behavior = *behavior.lock();
         let answer = match behavior {
-            SinkBehavior::Refusing(word) if text.contains(word) => "400 Bad Request\r\nContent-Length: 9\r\n\r\nit is bad",
-            SinkBehavior::Kind | SinkBehavior::Refusing(_) | SinkBehavior::Endless => {
+            SinkBehavior::Rejecting(word) if text.contains(word) => "400 Bad Request\r\nContent-Length: 9\r\n\r\nit is bad",
+            SinkBehavior::Healthy | SinkBehavior::Rejecting(_) | SinkBehavior::Endless => {
                 accepted.lock().push((head, serde_json::from_str(&text).unwrap()));
                 if behavior == SinkBehavior::Endless { "200 OK\r\n\r\n" } else { "200 OK\r\nContent-Length: 2\r\n\r\n{}" }
             }

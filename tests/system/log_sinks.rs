@@ -152,7 +152,7 @@ fn a_faulty_sink_eventually_receives_every_line() {
     // The next agent continues where the last one was.
     cluster.kill("n1");
     write(&cluster, 200..300);
-    loki.set(SinkBehavior::Kind);
+    loki.set(SinkBehavior::Healthy);
     cluster.agent("n1", &["s1"], &[]);
     wait_for("everything to arrive", || loki_lines(&loki) == numbered(0..300));
     wait_for("the status is clean", || !note(&cluster).contains("log sink"));
@@ -160,7 +160,7 @@ fn a_faulty_sink_eventually_receives_every_line() {
     loki.set(SinkBehavior::Endless);
     write(&cluster, 300..310);
     wait_for("the lines that were accepted endlessly", || loki_lines(&loki).len() == 310);
-    loki.set(SinkBehavior::Refusing("line 333"));
+    loki.set(SinkBehavior::Rejecting("line 333"));
     write(&cluster, 310..400);
     let expected: Vec<String> = numbered(0..400).into_iter().filter(|line| line != "line 333").collect();
     wait_for("all but the bad line", || loki_lines(&loki) == expected);

@@ -15,7 +15,7 @@ pub(crate) struct Connection {
 
 /// A server's response.
 #[derive(Debug)]
-pub(crate) struct Answer<'a> {
+pub(crate) struct Response<'a> {
     pub(crate) status: u16,
     pub(crate) body: &'a [u8],
 }
@@ -28,7 +28,7 @@ impl Connection {
     }
 
     /// Sends a request and waits for its response. `head` has additional header lines, each with its line end.
-    pub(crate) async fn ask(&mut self, method: &str, path: &str, head: &str, body: &[u8]) -> io::Result<Answer<'_>> {
+    pub(crate) async fn ask(&mut self, method: &str, path: &str, head: &str, body: &[u8]) -> io::Result<Response<'_>> {
         let length = body.len();
         let mut request = format!(
             "{method} {path} HTTP/1.1\r\nhost: {}\r\n{}content-type: application/json\r\n{head}content-length: \
@@ -49,7 +49,7 @@ impl Connection {
             {
                 let status = self.answer.get(9..12).and_then(|code| std::str::from_utf8(code).ok()?.parse().ok());
                 let status = status.ok_or(io::ErrorKind::InvalidData)?;
-                return Ok(Answer { status, body: &self.answer[head..head + length] });
+                return Ok(Response { status, body: &self.answer[head..head + length] });
             }
         }
     }

@@ -61,7 +61,7 @@ const TIME: Duration = Duration::from_secs(14);
 const AGAIN: Duration = Duration::from_secs(4);
 
 /// The reason for the end of a connection or a request.
-type Ended = Box<dyn std::error::Error + Send + Sync>;
+type ConnectionError = Box<dyn std::error::Error + Send + Sync>;
 
 const FILE: &str = r#"
 cluster("crowded")
@@ -98,16 +98,16 @@ pub(super) async fn measure(common: &Common) -> Result<ConnectionFlood, Failure>
     let taken = never_read(server, bundle.clone(), viewer).await;
     let (unread, _held) = taken.map_err(|error| -> Failure { error })?;
 
-    let mut crowd = JoinSet::new();
+    let mut attackers = JoinSet::new();
     let closed = [(); 2].map(|()| Arc::new(AtomicUsize::new(0)));
     for number in 0..IDLE_HTTP2 {
         let bundle = bundle.clone();
         let closed = Arc::clone(&closed[0]);
-        crowd.spawn(stay(closed, move || idle_http2(attacker(number), server, bundle.clone())));
+        attackers.spawn(keep_connected(closed, move || idle_http2(attacker(number), server, bundle.clone())));
     }
     for number in 0..IDLE_TCP {
         let closed = Arc::clone(&closed[1]);
-        crowd.spawn(stay(closed, move || idle_tcp(attacker(number), agent)));
+        attackers.spawn(keep_connected(closed, move || idle_tcp(attacker(number), agent)));
     }
     let began = Instant::now();
     let over = Arc::new(AtomicBool::new(false));
@@ -184,7 +184,7 @@ fn start_clients(
 }
 
 /// Keeps a connection open, and opens another one whenever it is closed.
-async fn stay<F: Future<Output = Result<(), Ended>>>(closed: Arc<AtomicUsize>, connection: impl Fn() -> F) {
+async fn keep_connected<F: Future<Output = Result<(), ConnectionError>>>(closed: Arc<AtomicUsize>, connection: impl Fn() -> F) {
     loop {
         // The attacker reconnects, whatever the reason was.
         let _ = connection().await;
@@ -205,18 +205,18 @@ async fn connect(from: Ipv4Addr, to: SocketAddr) -> std::io::Result<TcpStream> {
     socket.connect(to).await
 }
 
-async fn idle_tcp(from: Ipv4Addr, to: SocketAddr) -> Result<(), Ended> {
+async fn idle_tcp(from: Ipv4Addr, to: SocketAddr) -> Result<(), ConnectionError> {
     connect(from, to).await?.read_to_end(&mut Vec::new()).await?;
     Ok(())
 }
 
-async fn secure(from: Ipv4Addr, to: SocketAddr, bundle: &Bundle) -> Result<TlsStream<TcpStream>, Ended> {
+async fn secure(from: Ipv4Addr, to: SocketAddr, bundle: &Bundle) -> Result<TlsStream<TcpStream>, ConnectionError> {
     let config = Arc::new(client_config(bundle, None, ExpectedPeer::Server));
     Ok(TlsConnector::from(config).connect("server.icefield".try_into()?, connect(from, to).await?).await?)
 }
 
 /// Opens an HTTP/2 connection and sends no request. The library answers the PINGs.
-async fn idle_http2(from: Ipv4Addr, to: SocketAddr, bundle: Bundle) -> Result<(), Ended> {
+async fn idle_http2(from: Ipv4Addr, to: SocketAddr, bundle: Bundle) -> Result<(), ConnectionError> {
     let (_requests, connection) = h2::client::handshake(secure(from, to, &bundle).await?).await?;
     Ok(connection.await?)
 }
@@ -227,7 +227,7 @@ async fn never_read(
     to: SocketAddr,
     bundle: Bundle,
     token: String,
-) -> Result<(BTreeMap<u16, usize>, impl Send), Ended> {
+) -> Result<(BTreeMap<u16, usize>, impl Send), ConnectionError> {
     let mut statuses = BTreeMap::new();
     let mut held = Vec::new();
     let mut connections = JoinSet::new();
