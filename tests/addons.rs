@@ -36,7 +36,7 @@ impl Installation {
     }
 }
 
-/// Commands that do not start with the name of an add-on, each with the add-on that carries it out.
+/// Commands that do not start with the name of an add-on, each with the add-on that handles it.
 const FORWARDED: [(&str, &str); 13] = [
     ("plan --on nomad", "nomad"),
     ("apply --yes --on=kubernetes -Da=1", "kubernetes"),

@@ -1,4 +1,4 @@
-//! The names of services, as programs on each node resolve them.
+//! DNS service discovery on each node.
 
 use std::collections::BTreeSet;
 use std::net::{SocketAddr, UdpSocket};
@@ -26,14 +26,14 @@ service("web",
     spread = [spread("zone")])
 "#;
 
-/// Asks a node's DNS, and returns the response code and the records of the answer.
+/// Queries a node's DNS server, and returns the response code and the answer records.
 fn ask(dns: SocketAddr, name: &str, rtype: Rtype) -> Option<(Rcode, BTreeSet<String>)> {
     let mut question = MessageBuilder::new_vec().question();
     question.header_mut().set_rd(true);
     question.push((Name::<Vec<u8>>::from_chars(name.chars()).unwrap(), rtype)).unwrap();
     let socket = UdpSocket::bind(("127.0.0.1", 0)).unwrap();
     socket.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
-    // A connected socket learns at once that nobody listens.
+    // A connected socket fails immediately if the port is closed.
     socket.connect(dns).unwrap();
     socket.send(&question.finish()).ok()?;
     let mut answer = vec![0; 4_096];
@@ -44,7 +44,7 @@ fn ask(dns: SocketAddr, name: &str, rtype: Rtype) -> Option<(Rcode, BTreeSet<Str
     Some((message.header().rcode(), records))
 }
 
-/// Asks until the answer is as wanted, and returns it.
+/// Polls until the answer matches, and returns it.
 pub(crate) fn until(
     dns: SocketAddr,
     name: &str,
@@ -108,7 +108,7 @@ fn dns_records_track_replicas() {
     assert_eq!(ask(nodes[2], name, Rtype::A), Some((Rcode::NXDOMAIN, BTreeSet::new())));
     until(nodes[2], "web.icefield", Rtype::A, |found| *found == hosts);
 
-    // A client that waits for the list of endpoints is told when it changes.
+    // A long poll for the endpoints returns when they change.
     let list = |query: &str| -> Value {
         serde_json::from_str(&cluster.get(&format!("/v1/services/web/endpoints{query}")).unwrap()).unwrap()
     };

@@ -1,4 +1,4 @@
-//! Commands that reach into running replicas: `exec`, `cp`, `port-forward` and `top`.
+//! Commands that access running replicas: `exec`, `cp`, `port-forward` and `top`.
 
 use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
@@ -27,7 +27,7 @@ fn exec(environment: &TestEnvironment, arguments: &[&str]) -> Outcome {
     environment.run([&["exec"], arguments].concat())
 }
 
-/// Returns the number of processes whose command line contains `marker`, and that are no `icefield exec`.
+/// Counts the processes whose command line contains `marker`, excluding `icefield exec`.
 fn running(marker: &str) -> usize {
     let processes = fs::read_dir("/proc").unwrap().flatten();
     let commands = processes.map(|process| fs::read(process.path().join("cmdline")).unwrap_or_default());
@@ -58,7 +58,7 @@ fn exec_runs_a_command_in_a_replica() {
     let none = exec(&environment, &["web/0", "--", "no-such-program"]);
     assert!(none.code == Some(127) && none.stderr.contains("no-such-program"), "{none:#?}");
 
-    // Large input and output come back whole, although each pipe has room for little.
+    // Input and output larger than the pipe buffers arrive intact.
     let content: Vec<u8> = (0..3_000_000_u64).map(|at| ((at * at) >> 8) as u8).collect();
     fs::write(environment.path("large"), &content).unwrap();
     let mut cat = environment.command();
@@ -98,7 +98,7 @@ fn sessions_close_when_the_client_or_the_replica_exits(environment: &TestEnviron
     assert_eq!(reported, "web/0 stopped, which terminated the command\n");
 }
 
-/// Returns the two sides of a new terminal.
+/// Opens a PTY, and returns both ends.
 fn terminal() -> (File, OwnedFd) {
     let own = openpt(OpenptFlags::RDWR | OpenptFlags::NOCTTY | OpenptFlags::CLOEXEC).unwrap();
     grantpt(&own).unwrap();
@@ -144,13 +144,13 @@ fn a_tty_is_forwarded_and_restored(environment: &TestEnvironment) {
         user.read_exact(&mut buffer).unwrap();
         buffer == *b"2"
     });
-    // Ctrl-C ends the program in the terminal there, and not this one.
+    // Ctrl-C interrupts the remote process, not the local client.
     user.write_all(b"sleep 1000.18; echo code $?\n").unwrap();
     wait_for("a program", || running("1000.18") == 1);
     user.write_all(b"\x03").unwrap();
     wait_for("its end", || running("1000.18") == 0);
     user.write_all(b"exit 5\n").unwrap();
-    // The terminal's buffer is small, so somebody has to read it.
+    // The PTY's buffer is small, so it must be drained.
     std::thread::spawn(move || std::io::copy(&mut user, &mut std::io::sink()));
     assert_eq!(client.wait().unwrap().code(), Some(5));
     assert!(!is_raw(), "the terminal is as it was before");
@@ -221,7 +221,7 @@ for team in ["shop", "bank"]:
     let refused = cluster.run_as(&sam, &["exec", "bank/web/0", "--", "id"]);
     assert!(refused.stderr.contains("in namespaces shop"), "{refused:#?}");
 
-    // One of the two servers does not lead, and passes the session on.
+    // One of the two servers is a follower, and proxies the session.
     let mut sessions = Vec::new();
     for server in ["s1", "s2"] {
         let mut command = cluster.environment.command();

@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment, all_healthy, kill};
 
-/// Returns a declaration with two nodes, a job that runs `work`, and a service that waits for the job.
+/// Returns a config with two nodes, a job that runs `work`, and a service that waits for the job.
 fn declared(work: &str, more: &str) -> String {
     format!(
         r#"
@@ -71,7 +71,7 @@ fn a_job_runs_once_and_a_service_waits_for_it() {
     let unknown = environment.run(["job", "run", "mov"]);
     assert!(unknown.code == Some(1) && unknown.stderr.contains("did you mean move?"), "{unknown:?}");
 
-    // A new revision runs by itself.
+    // A new revision runs automatically.
     fs::write(&file, declared(&format!("{work} twice"), "")).unwrap();
     environment.ok(["apply".as_ref(), file.as_os_str(), "--yes".as_ref()]);
     cluster.until("the other revision has succeeded", |status| {
@@ -79,7 +79,7 @@ fn a_job_runs_once_and_a_service_waits_for_it() {
     });
     assert_eq!(starts(&starts_file), 3);
 
-    // The way back runs no older migration.
+    // A rollback does not rerun an older migration.
     fs::write(&file, declared(&work, "")).unwrap();
     environment.ok(["apply".as_ref(), file.as_os_str(), "--yes".as_ref()]);
     assert_eq!(starts(&starts_file), 3);
@@ -144,7 +144,7 @@ fn an_agent_crash_does_not_rerun_a_job() {
     let running = cluster.running();
     let agent = running["nodes"].as_array().unwrap().iter().find(|agent| agent["name"] == node);
     kill(&agent.unwrap_or_else(|| panic!("{running}"))["pid"]);
-    // The job ends while there is no agent. The next agent reports the result.
+    // The job finishes while the agent is down. The restarted agent reports the result.
     fs::write(&go, "").unwrap();
     cluster.until("it has succeeded", |status| job(status)["succeeded"] == true && all_healthy(status));
     assert_eq!(starts(&starts_file), 1);

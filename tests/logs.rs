@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::common::secure::{SecureCluster, wait_for};
 use crate::common::{DevCluster, TestEnvironment, WAIT_TIMEOUT, all_healthy, service};
 
-/// Returns a declaration of three replicas on as many nodes. They write a line in turn, and then wait for the file `go`.
+/// Returns a config with three replicas on three nodes. Each writes a line in turn, and then waits for the file `go`.
 fn declared(environment: &TestEnvironment, replicas: u32) -> String {
     let directory = environment.path("");
     let directory = directory.display();
@@ -76,7 +76,7 @@ fn logs_of_all_replicas_are_merged() {
     following.kill().unwrap();
     following.wait().unwrap();
 
-    // A replica that was removed is still there for a while.
+    // The logs of a removed replica are retained for a while.
     environment.ok(["service", "scale", "web", "2"]);
     let status =
         cluster.until("one is gone", |status| all_healthy(status) && service(status, "web")["replicas"][2].is_null());
@@ -91,7 +91,7 @@ fn logs_of_all_replicas_are_merged() {
     cluster.stop();
 }
 
-/// All requests of a client could share a connection. There, a log whose lines come later would leave no room for the others.
+/// If a client's requests shared a connection, a log stream whose lines are merged later could block the others.
 #[test]
 fn queued_log_streams_do_not_block_others() {
     let mut cluster = SecureCluster::start();
@@ -110,7 +110,7 @@ fn queued_log_streams_do_not_block_others() {
     assert_eq!(logs(&[]).lines().count(), 6002);
 }
 
-/// Formats seconds since 1970 as a date and a time.
+/// Formats a Unix timestamp as a date and a time.
 fn utc(seconds: u64) -> String {
     let output = std::process::Command::new("date").args(["-u", "+%FT%T", "-d", &format!("@{seconds}")]).output();
     String::from_utf8(output.unwrap().stdout).unwrap().trim().to_owned()

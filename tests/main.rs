@@ -1,7 +1,7 @@
-//! End-to-end tests: the binary as a user runs it, with real processes that are killed and networks that are cut.
+//! End-to-end tests: the binary as a user runs it, with real process kills and network partitions.
 //!
-//! They are one program, because each program takes long to link. The modules of this directory are the main paths, which
-//! `./test` runs; [`system`] and [`platforms`] are the other tiers.
+//! They form one test binary, because linking is slow. The modules of this directory are the main paths, which `./test` runs; [`system`]
+//! and [`platforms`] are the other tiers.
 
 #![allow(clippy::print_stderr, reason = "a failed test tells what it saw")]
 

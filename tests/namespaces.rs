@@ -35,7 +35,7 @@ fn services_of_two_namespaces_share_their_names() {
     let dns = nodes(&cluster)[0];
     for team in ["shop", "bank"] {
         assert_eq!(environment.ok(["logs", &format!("{team}/db")]).trim(), format!("db of {team}"));
-        // The variable, the file and DNS all lead to the "db" of the own namespace.
+        // The variable, the file and DNS all resolve to the "db" in the same namespace.
         let reported = environment.ok(["logs", &format!("{team}/web/0")]);
         let (host, directory) = reported.trim().split_once('\n').unwrap();
         assert_eq!(host, format!("db.{team}.prod.icefield"));
@@ -70,7 +70,7 @@ fn a_deployer_can_only_change_its_own_namespace() {
     cluster.until("a refused plan is audited", &["cluster", "audit", "--json"], |log| log.to_string().contains("this needs bank"));
     let applied = cluster.run_as(&sam, &["apply", file, "-D", "shop=hi", "--yes"]);
     assert_eq!(applied.code, Some(0), "{applied:#?}");
-    // For sam, "web" is the one of the own namespace.
+    // For sam, "web" resolves within sam's namespace.
     let restarted = cluster.run_as(&sam, &["service", "restart", "web"]);
     assert!(restarted.stdout.contains("shop/web is restarted"), "{restarted:#?}");
     refused(&cluster.run_as(&sam, &["service", "restart", "bank/web"]), "may only change services in namespaces shop");

@@ -1,4 +1,4 @@
-//! An operator's daily work: to restart, scale and roll back services, and to read what a file would change.
+//! Day-to-day operations: restart, scale, roll back and plan.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::common::secure::SecureCluster;
 use crate::common::{DevCluster, Outcome, TestEnvironment, all_healthy, service};
 
-/// Returns a declaration with a web service, a database with a volume, a daemon and a job.
+/// Returns a config with a web service, a database with a volume, a daemon and a job.
 fn shop(replicas: u32, level: &str) -> String {
     format!(
         r#"

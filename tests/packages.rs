@@ -1,4 +1,4 @@
-//! Programs that come with their own files: from a directory or from the web, to every node that runs them.
+//! Packages: their distribution from a directory or a URL to every node that runs them.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -44,7 +44,7 @@ fn packages(directory: &Path) -> Vec<String> {
     names
 }
 
-/// Adds a server to the cluster, and waits until it has a vote.
+/// Adds a server to the cluster, and waits until it is a voter.
 fn add_server(cluster: &mut SecureCluster, name: &str) {
     let url = cluster.url("s1");
     let token = cluster.token(&["auth", "join-token", "create", "--as-server"]);
@@ -98,7 +98,7 @@ fn a_changed_file_reaches_every_node_and_can_be_undone() {
     let later = cluster.data("s3").join("packages");
     wait_for("the packages on the new server", || packages(&later) == both);
 
-    // One server may be missing, when files are sent and when nodes get them.
+    // Uploads and downloads both tolerate one server being down.
     let token = cluster.token(&["auth", "join-token", "create", "--node", "n4"]);
     cluster.kill("s1");
     cluster.environment.write("app/text", "third\n");

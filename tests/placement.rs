@@ -1,4 +1,4 @@
-//! Features of placement in a dev cluster: daemons, volumes, and better layouts.
+//! Placement in a dev cluster: daemons, volumes and rebalancing.
 
 use std::fs;
 
@@ -53,8 +53,7 @@ fn a_daemon_runs_on_every_node_and_a_volume_stays_pinned() {
     environment.ok(["dev", "start-node", &home]);
     let status = cluster.until("all is back", |status| all_healthy(status) && service(status, "log")["desired"] == 3);
     assert_eq!(service(&status, "db")["replicas"][0]["node"], *home);
-    // A returning agent starts with its last plan. It may briefly get a plan without the replica, so there can be more
-    // than two runs.
+    // A restarted agent begins with its last node config. It may briefly get one without the replica, so there can be more than two runs.
     let written = fs::read_to_string(&runs).unwrap();
     assert!(written.starts_with("run\nrun\n"), "what it wrote before is still there: {written:?}");
     cluster.stop();

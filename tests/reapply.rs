@@ -1,11 +1,11 @@
-//! Applies of a file whose services have failed before or were undone.
+//! Reapplying a file whose services have failed or were rolled back.
 
 use std::path::Path;
 
 use crate::common::{DevCluster, Outcome, TestEnvironment};
 
 fn apply(environment: &TestEnvironment, file: &Path) -> Outcome {
-    // No apply may end by its timeout, as one would that waited for what comes after a failed service.
+    // No apply may time out, as it would if it waited for the dependents of a failed service.
     environment.run(["apply".as_ref(), file.as_os_str(), "--yes".as_ref(), "--timeout=24h".as_ref()])
 }
 

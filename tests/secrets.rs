@@ -14,8 +14,7 @@ use serde_json::Value;
 use crate::common::secure::{SecureCluster, fetch, get_as, wait_for};
 use crate::common::{self, Outcome, all_healthy};
 
-/// Secret values that may appear only in answers to the right node, and the services that use them. The services print
-/// only a hash of their secret.
+/// Secret values that may only appear in responses to the authorized node. The services that use them print only a hash.
 const FIRST: &str = "marker-Zq7-first-value";
 const SECOND: &str = "marker-Xw9-second-value";
 
@@ -53,7 +52,7 @@ fn cluster() -> SecureCluster {
     cluster
 }
 
-/// Sets a secret through a pipe, as a person would.
+/// Sets a secret from stdin, as a user would.
 fn set(cluster: &SecureCluster, arguments: &[&str], value: &str) -> Outcome {
     let mut command = cluster.environment.command();
     command.args(["secret", "set"]).args(arguments);
@@ -76,8 +75,7 @@ fn has_log(cluster: &SecureCluster, replica: &str, words: &[String]) -> bool {
     words.iter().all(|word| log.contains(word.as_str()))
 }
 
-/// Returns the forms in which a value could be stored: plain, in hexadecimal, and in base64 at any position of a longer
-/// text.
+/// Returns the encodings in which a value could leak: plain, hex, and base64 at any offset in a longer string.
 fn encodings(value: &str) -> Vec<Vec<u8>> {
     let hex: String = value.bytes().map(|byte| format!("{byte:02x}")).collect();
     let mut all = vec![value.as_bytes().to_vec(), hex.to_uppercase().into_bytes(), hex.into_bytes()];
@@ -123,7 +121,7 @@ impl Search {
         }
     }
 
-    /// Searches all files below a directory. Links are not followed, so files in memory are left out.
+    /// Searches all files below a directory. Symlinks are not followed, so files on tmpfs are skipped.
     fn directory(&mut self, directory: &Path) {
         for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
             let path = entry.path();
@@ -138,7 +136,7 @@ impl Search {
     }
 }
 
-/// Searches for the values in all files, answers, logs and command lines of the cluster.
+/// Searches all files, responses, logs and command lines of the cluster for the values.
 fn search(cluster: &SecureCluster, values: &[&str]) -> Search {
     let mut search = Search::new(values);
     search.directory(&cluster.environment.path(""));
@@ -150,7 +148,7 @@ fn search(cluster: &SecureCluster, values: &[&str]) -> Search {
         Keyring::new(KeyringContent { credential: None, ..held }).http(HttpOptions::default(), ExpectedPeer::Server);
     let history = cluster.environment.json(["cluster", "history", "--json"]);
     let version = history["entries"][0]["version"].to_string();
-    // The live view has no end, and only parts of the status.
+    // The live view streams forever, and only repeats parts of the status.
     for operation in OPERATIONS.iter().filter(|operation| operation.method == "GET" && operation.id != "live") {
         let path = operation.path.replace("{service}", "web").replace("{node}", "n1").replace("{index}", "0");
         let path = path.replace("{job}", "migrate").replace("{base}", "std").replace("{version}", &version);
@@ -243,7 +241,7 @@ fn a_secret_reaches_its_node_and_is_nowhere_else() {
     let refused = cluster.environment.run(["secret", "rm", "db-password"]);
     assert!(refused.stderr.contains("secret db-password is used by web"), "{refused:#?}");
 
-    // No file, answer or command line has any of the values.
+    // No file, response or command line contains any of the values.
     let key = cluster.environment.path("elsewhere.key");
     let refused = cluster.environment.ok(["cluster", "backup", cluster.environment.path("alone").to_str().unwrap()]);
     assert!(refused.contains("--key-out"), "{refused}");
@@ -262,7 +260,7 @@ fn a_secret_reaches_its_node_and_is_nowhere_else() {
     assert_eq!(search(&cluster, &[FIRST]).found.len(), 1);
     fs::remove_file(cluster.environment.path("planted")).unwrap();
 
-    // Without a server, running replicas continue, and a replica that has ended waits for its secret.
+    // Without a server, running replicas continue, and one that has exited waits for its secret.
     let status = cluster.environment.json(["status", "--json"]);
     let pid = common::replicas(&status).iter().find(|replica| replica["index"] == 0).unwrap()["pid"].clone();
     cluster.kill("s1");

@@ -70,7 +70,7 @@ fn machines_join_and_user_roles_are_enforced() {
         &cluster.environment.run([&thief[..], &["--server", &cluster.url("s1")]].concat()),
         "node n1 already exists",
     );
-    // An agent with an identity refuses plain HTTP, because anybody could then give it orders.
+    // An agent with an identity refuses plain HTTP, because anyone could then impersonate a server.
     let data = cluster.data("n1");
     let plain = ["agent", "--node", "n1", "--address", "127.77.0.9", "--data", data.to_str().unwrap(), "--server"];
     let reported = |url| cluster.environment.run([&plain[..], &[url]].concat());
@@ -105,10 +105,10 @@ fn machines_join_and_user_roles_are_enforced() {
     assert!(of_fred.contains("(user fred)") && !of_fred.contains("dora"), "{of_fred}");
     wait_for("the log of the new one", || cluster.run_as(&viewer, &["logs", "web/0"]).stdout.contains("ahoy"));
 
-    // The API tells refusals apart: another namespace, a missing object, a conflict with the present state.
+    // The API distinguishes its errors: a forbidden namespace, an object not found, and a conflict with the current state.
     let url = cluster.url("s1");
     let bundle = IdentityDirectory::new(cluster.data("n1")).load().unwrap().unwrap().bundle;
-    // Each runtime needs connections of its own, because it does nothing for them once it is left.
+    // Each runtime needs its own connections, because it stops driving them once it is idle.
     let anonymous =
         || Keyring::new(KeyringContent::new(bundle.clone(), None)).http(HttpOptions::default(), ExpectedPeer::Server);
     let http = anonymous().client();
@@ -125,7 +125,7 @@ fn machines_join_and_user_roles_are_enforced() {
         assert_eq!((status, body["code"].as_str().unwrap()), expected, "{body}");
     }
 
-    // A node may read its own plan and the endpoints of services, and nothing else.
+    // A node may read only its own config and the service endpoints.
     assert_eq!(get_as(&cluster.data("n1"), &format!("{url}/v1/nodes/n1/config")).0, 200);
     for path in ["endpoints", "services/web/endpoints"] {
         let (status, body) = get_as(&cluster.data("n1"), &format!("{url}/v1/{path}"));
@@ -235,7 +235,7 @@ fn servers_join_and_lose_access_when_removed() {
                 .is_some_and(|servers| servers.iter().any(|server| server["name"] == name && server["voter"] == true))
         });
     }
-    // Every server answers any client.
+    // Every server accepts any client.
     let viewer = cluster.token(&["auth", "token", "create", "vera", "--role", "viewer"]);
     for name in ["s1", "s2", "s3"] {
         let url = cluster.url(name);
@@ -307,7 +307,7 @@ fn the_ca_is_rotated_without_downtime() {
     let before = cluster.environment.json(["auth", "ca", "status", "--json"])["authorities"][0]["fingerprint"].clone();
     let lost = |cluster: &SecureCluster| cluster.environment.ok(["events"]).contains("lost");
 
-    // Someone applies and reads all the time during the rotation.
+    // A client applies and reads continuously during the rotation.
     let over = Arc::new(AtomicBool::new(false));
     std::thread::scope(|scope| {
         let working = scope.spawn(|| {

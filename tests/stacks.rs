@@ -38,7 +38,7 @@ fn apply_plan_and_history_work_on_one_stack() {
 
     ok(&sleeper("web", "uses = [\"db\"]"), "apply --yes -s shop");
     assert!(run(&sleeper("web", "uses = [\"dv\"]"), "plan -s shop").stderr.contains("file.star:1"));
-    // Plans stay good while other stacks change, even one whose replica fits nowhere.
+    // Saved plans stay valid while other stacks change, even one with an unschedulable replica.
     ok(&fleet(&(sleeper("dns", "replicas = 2") + &db)), "plan --out fleet.plan");
     ok(&sleeper("web", "replicas = 2"), "plan -s shop --out shop.plan");
     ok(

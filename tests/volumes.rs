@@ -1,4 +1,4 @@
-//! The data on a node's disk survives the service that it belongs to, and only a person can remove it.
+//! A local volume outlives its service, and is only deleted manually.
 
 use serde_json::Value;
 

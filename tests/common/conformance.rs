@@ -1,4 +1,4 @@
-//! The promises that every driver keeps, as one run through the life of a few services on a node of a fleet.
+//! The driver conformance suite: takes a few services through their lifecycle on one node, and checks the guarantees of every driver.
 
 use std::fs;
 use std::io::Write as _;
@@ -15,7 +15,7 @@ use super::{Outcome, get, kill, service};
 /// The command of all services in these tests. It needs a shell and `busybox`.
 pub(crate) const COMMAND: &str = r#"["sh", "-c", "eval \"$$SCRIPT\""]"#;
 
-/// The value of the secret. No line of a file of variables could hold it.
+/// The secret's value, which cannot be written as a line of an environment file.
 const SECRET: &str = "open \"sesame\" $HOME\n  please";
 
 const SERVICES: &str = r#"
@@ -96,7 +96,7 @@ impl Node {
         }
     }
 
-    /// Has a script run before each start of the agent.
+    /// Sets a script to run before each start of the agent.
     pub(crate) fn prepare_agent(&mut self, script: &str) {
         self.preparation += &format!("{script}\n");
     }
@@ -106,7 +106,7 @@ impl Node {
         self.prepare_agent("mount -t tmpfs -o mode=755 tmpfs /dev/net; mknod -m 666 /dev/net/tun c 10 200");
     }
 
-    /// Has the agent run as the user `nobody`, with subordinate users.
+    /// Runs the agent as the user `nobody`, with subordinate UIDs.
     pub(crate) fn run_as_nobody(&mut self) {
         self.open_tun();
         self.cluster.environment.write("subuid", "nobody:700000:65536\n");
@@ -162,7 +162,7 @@ impl Node {
         child.wait_with_output().unwrap().into()
     }
 
-    /// Runs a script beside the first replica of a service, and returns its output.
+    /// Runs a script in the first replica of a service with `exec`, and returns its output.
     pub(crate) fn shell(&self, name: &str, script: &str) -> String {
         self.ok(&["exec", &format!("{name}/0"), "--", "sh", "-c", script])
     }
@@ -224,13 +224,13 @@ pub(crate) struct Subject<'a> {
     pub(crate) run: &'a str,
     /// The memory of a service, in MiB.
     pub(crate) memory: u32,
-    /// True if the node learns how the program has ended. It does not from a guest with a system of its own.
+    /// True if the node gets the exit status of the process. A guest that boots its own OS does not report it.
     pub(crate) reports_exit: bool,
-    /// True if the node ends a program that takes too much memory, and says so.
+    /// True if the node OOM-kills a process that exceeds its memory limit, and reports that.
     pub(crate) has_limits: bool,
 }
 
-/// Holds a driver to all promises. The node's agent must run.
+/// Runs the conformance suite against a driver. The node's agent must be running.
 pub(crate) fn conform(node: &mut Node, subject: &Subject<'_>) {
     let Subject { run, memory, .. } = subject;
     let files = if run.starts_with("container") { "/" } else { "" };
@@ -288,7 +288,7 @@ fn exec_runs_in_the_replica(node: &Node) {
         format!("stty rows 31 cols 99; {:?} exec -it web/0 -- sh -c 'sleep 1; stty size'; echo $?", own.get_program());
     let mut script = Command::new("script");
     script.args(["-qec", &line, "/dev/null"]).envs(own.get_envs().filter_map(|(name, value)| Some((name, value?))));
-    // The end of the input would end the terminal.
+    // EOF on stdin would close the terminal.
     let mut script = script.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     let _input = script.stdin.take();
     let shown = String::from_utf8_lossy(&script.wait_with_output().unwrap().stdout).replace('\r', "");
@@ -313,7 +313,7 @@ fn replica_survives_its_agent_and_is_restarted(node: &mut Node, web: &Value) {
     kill(&web["pid"]);
     let second = node.until("web", "healed", |replica| other(web, replica));
     assert_eq!(node.page(&second, "starts").as_deref(), Some("started\nstarted\n"), "its volume stays");
-    // The supervisor has the fence of a singleton, so no program may outlive it.
+    // The supervisor enforces the fencing of a singleton, so no process may outlive it.
     node.kill_agent();
     let stat = fs::read_to_string(format!("/proc/{}/stat", second["pid"])).unwrap();
     kill(&stat.rsplit_once(") ").unwrap().1.split(' ').nth(1).unwrap().parse::<u64>().unwrap().into());

@@ -1,4 +1,4 @@
-//! People who push with the real `git` and `ssh`.
+//! Test users who push with the real `git` and `ssh`.
 
 use std::fs;
 use std::io::Write as _;
@@ -13,7 +13,7 @@ use super::{DevCluster, Outcome, TestEnvironment};
 pub(crate) const NIX_IN_SANDBOX: &str =
     "substitute = false\nbuild-users-group =\nsandbox-paths = /bin /usr /lib /lib64?\n";
 
-/// A person with an SSH key and a repository.
+/// A user with an SSH key and a repository.
 pub(crate) struct Pusher {
     pub(crate) directory: PathBuf,
     key: PathBuf,
@@ -22,7 +22,7 @@ pub(crate) struct Pusher {
 }
 
 impl Pusher {
-    /// Creates the key and the repository, both named after the person.
+    /// Creates the key and the repository, both named after the user.
     pub(crate) fn new(environment: &TestEnvironment, name: &str) -> Self {
         require::programs(&["git", "ssh", "bwrap", "slirp4netns"]);
         let pusher = Self { directory: environment.path(name), key: environment.path(&format!("{name}.key")), port: 0 };
@@ -39,7 +39,7 @@ impl Pusher {
         pusher
     }
 
-    /// Starts `icefield dev --push` for this person. `more` are further arguments, such as the fleet's file.
+    /// Starts `icefield dev --push` for this user. `more` holds extra arguments, such as the fleet's file.
     pub(crate) fn start_dev<'a>(&mut self, environment: &'a TestEnvironment, more: &[&str]) -> DevCluster<'a> {
         let cluster = DevCluster::running_already(environment);
         let said = environment.ok([&["dev", "--push", "--detach", "--ssh-key", &self.public_key()], more].concat());
@@ -73,7 +73,7 @@ impl Pusher {
         command.args(words.split_whitespace()).stdin(Stdio::null()).output().unwrap().into()
     }
 
-    /// Returns a command of git in the repository, without the settings of the person who runs the test.
+    /// Returns a git command that runs in the repository and ignores the developer's git config.
     pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new("git");
         command.args(["-c", "user.name=Tester", "-c", "user.email=tester@example.org", "-c", "gpg.format=ssh"]);
@@ -90,7 +90,7 @@ impl Pusher {
         self.command(arguments).output().unwrap().into()
     }
 
-    /// Runs git with `input`, expects success, and returns its output without the last line end.
+    /// Runs git with `input` on stdin, expects success, and returns its output without the trailing newline.
     pub(crate) fn feed(&self, arguments: &[&str], input: &[u8]) -> String {
         let mut child = self
             .command(arguments)
@@ -109,7 +109,7 @@ impl Pusher {
         self.feed(arguments, &[])
     }
 
-    /// Commits these files in the place of all others, and returns the commit.
+    /// Commits a tree with only these files, and returns the commit.
     pub(crate) fn commit(&self, files: &[(&str, &str)]) -> String {
         self.ok(&["rm", "-qrf", "--ignore-unmatch", "."]);
         for (path, text) in files {
@@ -127,14 +127,14 @@ impl Pusher {
         format!("ssh://git@127.0.0.1:{}/{repository}", self.port)
     }
 
-    /// Pushes with these words after the URL, expects success, and returns what the pusher sees.
+    /// Pushes with these arguments after the URL, expects success, and returns git's output.
     pub(crate) fn push(&self, repository: &str, words: &str) -> String {
         let outcome = self.try_push(repository, words);
         assert_eq!(outcome.code, Some(0), "{}", outcome.stderr);
         outcome.stderr
     }
 
-    /// Does the same, and expects a failure with `reason`.
+    /// Pushes, and expects a rejection with `reason`.
     pub(crate) fn refused(&self, repository: &str, words: &str, reason: &str) -> String {
         let outcome = self.try_push(repository, words);
         assert!(outcome.code != Some(0) && outcome.stderr.contains(reason), "expected {reason:?}:\n{}", outcome.stderr);

@@ -1,4 +1,4 @@
-//! Small servers that speak the protocols of log sinks, and misbehave on demand.
+//! Fake log sinks with fault injection.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpListener, TcpStream, UdpSocket};
@@ -10,13 +10,13 @@ use serde_json::Value;
 /// The behaviour of a [`LogServer`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum SinkBehavior {
-    /// It accepts everything.
+    /// Accepts everything.
     Healthy,
-    /// It refuses requests that contain this text, as a whole.
+    /// Rejects any request that contains this string.
     Rejecting(&'static str),
-    /// It says that it is busy.
+    /// Responds that it is overloaded.
     Busy,
-    /// It accepts everything, with a response that never ends.
+    /// Accepts everything, but never finishes the response.
     Endless,
 }
 
@@ -48,13 +48,13 @@ impl LogServer {
         *self.behavior.lock() = behavior;
     }
 
-    /// Returns the accepted requests: the head of each in small letters, and the body.
+    /// Returns the lowercased head and the body of each accepted request.
     pub(crate) fn accepted(&self) -> Vec<(String, Value)> {
         self.accepted.lock().clone()
     }
 }
 
-/// Answers the requests of a connection until it ends.
+/// Serves a connection until it closes.
 fn serve(mut stream: &TcpStream, behavior: &Mutex<SinkBehavior>, accepted: &Mutex<Vec<(String, Value)>>) -> Option<()> {
     let mut reader = BufReader::new(stream);
     loop {

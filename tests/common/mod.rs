@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use tempfile::TempDir;
 
-/// The longest time that a test waits for something. It is generous, for slow machines.
+/// The timeout for waits in tests. It is generous, for slow machines.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A Nix package with the machine's static `busybox`, under the names of all its programs.
@@ -74,12 +74,12 @@ impl TestEnvironment {
         self.variables.push((name.to_owned(), value.into()));
     }
 
-    /// Has all commands use a Nix store in the work directory. A login in that directory needs `--impure`.
+    /// Points all commands at a Nix store in the work directory. A login in that directory needs `--impure`.
     pub(crate) fn use_own_store(&mut self) {
         let at = |name: &str| self.path(name).display().to_string();
         let store = format!("local?store={}&state={}&log={}", at("store"), at("state"), at("log"));
         self.set("ICEFIELD_NIX_STORE", store);
-        // The real program is too large to be copied into each store.
+        // The real binary is too large to copy into each store.
         self.set("ICEFIELD_PROGRAM", "/bin/true");
         self.set("NIX_CONFIG", "sandbox = false\nbuild-users-group =\nsubstitute = false\n");
     }
@@ -102,8 +102,7 @@ impl TestEnvironment {
         output(Command::new("cp").arg("-rT").arg(example(name)).arg(self.path(directory)));
     }
 
-    /// Returns the command with this environment's home directory, and without the settings of the person who runs the
-    /// test.
+    /// Returns an `icefield` command that uses this environment's home directory and ignores the developer's settings.
     pub(crate) fn command(&self) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_icefield"));
         command

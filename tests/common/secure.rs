@@ -1,4 +1,4 @@
-//! A cluster with certificates: real servers and agents on this machine, each in a process of its own.
+//! A cluster with mTLS: real servers and agents on this machine, each in its own process.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -95,7 +95,7 @@ impl SecureCluster {
         self.spawn_in(name, arguments, variables);
     }
 
-    /// Starts a further server, and waits until it votes.
+    /// Starts another server, and waits until it is a voter.
     pub(crate) fn add_server(&mut self, server: &str) {
         let url = self.url("s1");
         let token = self.token(&["auth", "join-token", "create", "--as-server"]);
@@ -210,7 +210,7 @@ impl SecureCluster {
         }
     }
 
-    /// Ends a process with SIGTERM, as systemd does, and waits until it has ended.
+    /// Stops a process with SIGTERM, as systemd does, and waits for it to exit.
     pub(crate) fn terminate(&mut self, name: &str) {
         let mut process = self.processes.remove(name).unwrap();
         let pid = rustix::process::Pid::from_child(&process);
@@ -218,7 +218,7 @@ impl SecureCluster {
         wait_for("its end", || process.try_wait().unwrap().is_some());
     }
 
-    /// Waits until a process has ended by itself, and returns its log.
+    /// Waits for a process to exit on its own, and returns its log.
     pub(crate) fn ended(&mut self, name: &str) -> String {
         let mut process = self.processes.remove(name).unwrap();
         wait_for("its end", || process.try_wait().unwrap().is_some());
@@ -229,7 +229,7 @@ impl SecureCluster {
         self.processes.get_mut(name).is_some_and(|process| process.try_wait().unwrap().is_none())
     }
 
-    /// Returns the id of a running process.
+    /// Returns the PID of a running process.
     pub(crate) fn pid(&self, name: &str) -> u32 {
         self.processes[name].id()
     }
@@ -305,7 +305,7 @@ impl Drop for SecureCluster {
             }
         }
         for process in self.processes.values_mut() {
-            // An agent that gets SIGINT stops its replicas before it ends.
+            // On SIGINT, an agent stops its replicas before it exits.
             let pid = process.id().to_string();
             let _ = std::process::Command::new("kill").args(["-INT", &pid]).status();
         }

@@ -1,4 +1,4 @@
-//! Other commands and other users that reach a dev cluster.
+//! Access to a dev cluster by other commands and other users.
 
 use std::fs;
 
@@ -137,7 +137,7 @@ fn a_dev_cluster_requires_its_token() {
     let running = cluster.running();
     let api = running["servers"][0]["api"].as_str().unwrap();
     let mode = |name: &str| fs::metadata(cluster.directory().join(name)).unwrap().permissions().mode() & 0o777;
-    // Replicas of root's may run as other users, who have to pass through.
+    // Under root, replicas may run as other users, who must be able to traverse the directory.
     let directory = if rustix::process::geteuid().is_root() { 0o711 } else { 0o700 };
     assert_eq!((mode("."), mode("token"), mode("dev.json")), (directory, 0o600, 0o600));
     assert_eq!((mode("servers"), mode("logs")), (0o700, 0o700));

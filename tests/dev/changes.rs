@@ -1,4 +1,4 @@
-//! Changes of the declaration, and the state that outlives the cluster.
+//! Config changes, and state that persists across cluster restarts.
 
 use std::fs;
 

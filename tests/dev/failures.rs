@@ -35,7 +35,7 @@ fn a_killed_leader_is_replaced_and_nothing_is_lost() {
     let servers = running["servers"].as_array().unwrap();
     let at = servers.iter().position(|server| server["name"] == *leader).unwrap();
     kill(&servers[at]["pid"]);
-    // `icefield dev` restarts the server. Either this or another server may lead afterwards.
+    // `icefield dev` restarts the server. Any server may be the leader afterwards.
     let start = Instant::now();
     while !cluster.running()["servers"][at]["pid"].is_u64()
         || cluster.running()["servers"][at]["pid"] == servers[at]["pid"]
@@ -91,7 +91,7 @@ fn a_bad_revision_rolls_back_automatically() {
 #[test]
 fn a_service_that_never_becomes_healthy_is_reported() {
     let environment = TestEnvironment::new();
-    // Control characters from a declaration must not reach the terminal.
+    // Control characters in a spec must not reach the terminal.
     let command = "\"no-such-program\\x1b[2J\", \"-c\"";
     let file = environment.write("icefield.star", &SLEEPERS.replace("\"sh\", \"-c\"", command));
     let outcome = environment.run(["dev".as_ref(), file.as_os_str(), "--detach".as_ref(), "--timeout=15s".as_ref()]);

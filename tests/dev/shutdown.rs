@@ -1,4 +1,4 @@
-//! The end of a dev cluster: it leaves no process behind.
+//! Shutdown of a dev cluster, which must not leak processes.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -22,12 +22,12 @@ fn no_shutdown_method_leaks_processes() {
 #[test]
 fn inherited_file_descriptors_do_not_leak_to_child_processes() {
     let environment = TestEnvironment::new();
-    // A check that got the file would fail.
+    // The health check fails if it inherits the file descriptor.
     let health = "health = command([\"sh\", \"-c\", \"! test -e /proc/self/fd/7\"]), replicas = var(";
     let file = environment.write("icefield.star", &SLEEPERS.replace("replicas = var(", health));
     let left_open = environment.path("left-open");
     let cluster = DevCluster::running_already(&environment);
-    // A shell does not close its files when it starts a program.
+    // A shell keeps its file descriptors open across `exec`.
     let script = format!("exec 7> {}; exec \"$0\" dev \"$1\" --detach", left_open.display());
     let icefield = environment.command();
     let mut shell = Command::new("sh");

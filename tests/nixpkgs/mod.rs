@@ -149,7 +149,7 @@ fn compiled_nodes_evaluate() {
         evaluator.environment.ok([&["compile", &source, "--target=nix", "--out", name], variables(name)].concat());
         let nodes = fs::read_dir(evaluator.environment.path(name).join("nodes")).unwrap();
         let mut nodes: Vec<_> = nodes.map(|entry| entry.unwrap().path()).filter(|path| path.is_file()).collect();
-        // Of nodes that are alike, the one with the most replicas will do.
+        // Among similar nodes, it is enough to check the one with the most replicas.
         nodes.sort_by_key(|node| std::cmp::Reverse(node.metadata().unwrap().len()));
         nodes.truncate(if ["fleet", "hello"].contains(&name) { 1 } else { usize::MAX });
         for node in nodes {

@@ -1,4 +1,4 @@
-//! Services whose number of replicas follows their load.
+//! Horizontal autoscaling.
 
 use std::fs;
 
@@ -23,7 +23,7 @@ socketserver.TCPServer.allow_reuse_address = True
 socketserver.TCPServer((os.environ["ICEFIELD_ADDRESS"], int(os.environ["PORT_HTTP"])), Metrics).serve_forever()
 "#;
 
-/// Starts a node with room for five replicas of `web`, whose queue has the length `load`.
+/// Starts a node with capacity for five replicas of `web`, whose queue length is `load`.
 fn start<'e>(environment: &'e TestEnvironment, auto: &str, load: &str, seconds: u32) -> DevCluster<'e> {
     let program = environment.write("worker.py", WORKER);
     let load = environment.write("load", load);
@@ -75,7 +75,7 @@ fn autoscaling_respects_bounds_and_manual_overrides() {
     environment.ok(["apply", "--yes", "--no-wait", "-D", "v=2", "-D", "max=8"]);
     says("to 5 replicas: not enough node capacity or quota for more");
 
-    // The next leader goes on.
+    // Autoscaling continues under the next leader.
     let leader = cluster.status()["leader"].clone();
     let running = cluster.running();
     kill(&running["servers"].as_array().unwrap().iter().find(|server| server["name"] == leader).unwrap()["pid"]);
@@ -111,7 +111,7 @@ fn after_two_days_the_forecast_scales_up_before_the_peak() {
         std::thread::sleep(std::time::Duration::from_millis(500));
         events(&environment).contains("the forecast expects the load to need them within")
     });
-    // A plan is outdated by each change of the number, and there is nothing to reserve during a rush.
+    // Each change of the replica count makes a plan stale, and there is nothing to reserve during a peak.
     wait_for("room for the next rush", || {
         let plan = environment.run(["cluster", "rebalance", "--seconds", "1", "--ahead", "20s", "--yes"]).stdout;
         plan.contains("to reserve: capacity for") && environment.ok(["status"]).contains("reserved: capacity for")

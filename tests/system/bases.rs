@@ -156,7 +156,7 @@ fn systems_roll_out_in_waves_and_a_bad_one_is_rolled_back() {
     let listed = fleet.cluster.environment.json(["node", "list", "--json"]);
     assert!(listed["nodes"].as_array().unwrap().iter().all(|node| node["state"] == "ready"), "{listed:#}");
 
-    // The second zone cannot switch to the system, so the first zone goes back as well.
+    // The second zone cannot switch to the system, so the first zone is rolled back too.
     fs::write(fleet.root("n3").join("trouble"), "switch v4 fail\nboot v4 fail\n").unwrap();
     let outcome = fleet.apply("v4");
     assert_eq!(outcome.code, Some(3), "{outcome:#?}");

@@ -11,8 +11,7 @@ use crate::common::{DevCluster, TestEnvironment, WAIT_TIMEOUT};
 /// A configuration of Nix without build users, sandbox and network.
 const NIX: &str = "sandbox = false\nbuild-users-group =\nsubstitute = false\n";
 
-/// A machine that builds for others: an SSH server with its own key. For its processes, another directory is mounted over
-/// the caller's store.
+/// A remote builder: an SSH server with its own key. For its processes, another directory is mounted over the caller's store.
 struct Builder {
     server: Child,
     directory: PathBuf,

@@ -135,7 +135,7 @@ fn nar(contents: &[u8]) -> Vec<u8> {
     nar
 }
 
-/// Encodes a body in chunks, as HTTP does if its length is not announced.
+/// Applies HTTP chunked encoding to a body.
 fn chunked(body: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     for piece in body.chunks(100_000) {

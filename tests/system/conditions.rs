@@ -1,4 +1,4 @@
-//! Full disks and silent servers are reported in the status and in events, once each.
+//! Conditions: full disks and unreachable servers are reported in the status and in events, once each.
 
 use std::time::Duration;
 
@@ -43,7 +43,7 @@ fn a_node_with_a_full_disk_gets_no_new_replicas_until_there_is_space() {
     let web = "service(\"web\", run = exec([\"sleep\", \"1000\"]), replicas = 3, cpu = \"100m\")\n";
     cluster.environment.ok(["apply", "--yes", &file("")]);
 
-    // Nobody knows of the full disk yet, so a replica may be placed on the node but cannot stay there.
+    // The full disk is not detected yet, so a replica may be placed on the node but cannot stay there.
     disk.fill();
     cluster.environment.ok(["apply", "--yes", &file(web)]);
     let on = nodes(&cluster, "web");

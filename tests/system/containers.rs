@@ -1,4 +1,4 @@
-//! Containers: the ways to an image, their settings, and what goes wrong with both.
+//! Containers: image sources, settings and failure modes.
 
 use std::fs;
 use std::io::{BufRead as _, BufReader, Write as _};
@@ -22,7 +22,7 @@ fn saying(text: &str) -> TestImage {
         .set("StopSignal", json!("SIGUSR1"))
 }
 
-/// Returns what `icefield build` says about a container that it must refuse.
+/// Returns the error of `icefield build` for a container that it must reject.
 fn refused(environment: &TestEnvironment, image: &str) -> String {
     environment.write("icefield.star", &format!("{HEAD}service(\"web\", run = container({image}))\n"));
     let outcome = environment.run(["build"]);
@@ -64,7 +64,7 @@ fn a_private_image_is_pinned_and_pulled_once() {
     let base = format!("\"GET /v2/shop/web/blobs/{}", manifest["layers"][0]["digest"].as_str().unwrap());
     assert_eq!(requests.matches(&base).count(), 1, "both images have this layer");
 
-    // Going back needs no registry, and no node has seen the login.
+    // A rollback needs no registry, and no node has seen the credentials.
     drop(registry);
     node.ok(&["rollout", "undo", "web"]);
     wait_for("the first image again", || log() == "first\n");
@@ -133,7 +133,7 @@ fn a_hanging_or_malicious_registry_is_reported() {
     environment.ok(["build"]);
 }
 
-/// Returns a tar archive with one entry that no decent program writes.
+/// Returns a tar archive with one malicious entry.
 fn hostile_tar(name: &str, kind: tar::EntryType) -> Vec<u8> {
     let mut header = tar::Header::new_gnu();
     header.as_old_mut().name[..name.len()].copy_from_slice(name.as_bytes());
@@ -176,8 +176,8 @@ one("missing", container(archive("good.tar"), entrypoint = ["nope"]))
 one("empty", container(archive("good.tar")))
 "#;
 
-/// Keeps removing the agents' empty directory in systemd's hierarchy of version 1, until the result is dropped. An agent does the same
-/// when its last replica ends.
+/// Keeps removing the agents' empty cgroup in systemd's v1 hierarchy until the result is dropped, as an agent does when its last replica
+/// exits.
 fn remove_empty_groups() -> std::sync::Arc<()> {
     let guard = std::sync::Arc::new(());
     let wanted = std::sync::Arc::downgrade(&guard);
@@ -243,7 +243,7 @@ fn settings_are_enforced_and_broken_containers_are_isolated() {
     node.wait_for_cleanup();
 }
 
-/// Is Podman, but is killed in the middle of its first `pull` and of its first `run`.
+/// A Podman wrapper that is killed during its first `pull` and its first `run`.
 const KILLED_PODMAN: &str = r#"#!/bin/sh
 PATH=${PATH#*:}
 for word in "$@"; do

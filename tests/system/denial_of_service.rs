@@ -1,5 +1,4 @@
-//! Attacks on a server with certificates, by clients that cannot authenticate and by clients that do not read their
-//! answers.
+//! Denial-of-service attacks on a TLS server, by unauthenticated clients and by clients that do not read their responses.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -11,7 +10,7 @@ use icefield_spec::{Millis, Name, Timestamp};
 
 use crate::common::secure::{SecureCluster, fetch};
 
-/// The largest number of computed answers that a server has under way.
+/// The maximum number of computed responses that a server has in flight.
 const COMPUTED: usize = 8;
 
 const FILE: &str = r#"
@@ -80,7 +79,7 @@ fn bad_handshakes_do_not_affect_other_clients() {
     assert!(!cluster.read_log("s1").contains("panicked"));
 }
 
-/// An HTTP/2 client decides how much of a response it accepts. This one accepts nothing.
+/// An HTTP/2 client controls its flow-control window. This one accepts no data.
 #[test]
 fn unread_responses_do_not_block_other_clients() {
     let mut cluster = SecureCluster::start();

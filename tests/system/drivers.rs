@@ -1,4 +1,4 @@
-//! The drivers that need no virtual machine, held to the promises of all. `./test platforms` has the others.
+//! Conformance tests for the drivers that need no virtual machine. `./test platforms` covers the others.
 
 use icefield_lab::{TestImage, require};
 

@@ -233,7 +233,7 @@ fn servers_survive_kills_stalls_and_partitions() {
     fleet.write(3);
     fleet.server(leader, &[]);
 
-    // The leader is cut off from all others. Another server leads, and the isolated one answers nobody.
+    // The leader is partitioned. Another server is elected, and the isolated one serves no requests.
     let leader = fleet.leader();
     fleet.hosts.isolate(leader).unwrap();
     fleet.write(3);
@@ -289,7 +289,7 @@ fn a_partitioned_node_fails_over_and_nothing_runs_twice() {
     let host: u16 = before.trim_start_matches('n').parse().unwrap();
 
     fleet.hosts.isolate(host).unwrap();
-    // The singleton must end on its old node before it starts on another one.
+    // The singleton must stop on its old node before it starts on another.
     let start = Instant::now();
     loop {
         assert!(running(&fleet, "100002") <= 1, "the singleton runs twice");
@@ -299,7 +299,7 @@ fn a_partitioned_node_fails_over_and_nothing_runs_twice() {
         }
         assert!(start.elapsed() < WAIT_TIMEOUT, "{status:#}");
     }
-    // This is the time that the servers would give a restarting agent.
+    // This is the grace period for a restarting agent.
     assert!(start.elapsed() < Duration::from_secs(30), "{:?}", start.elapsed());
     // Ordinary replicas keep running on the isolated node.
     assert_eq!(running(&fleet, "100001"), 6);
@@ -311,7 +311,7 @@ fn a_partitioned_node_fails_over_and_nothing_runs_twice() {
     });
     fleet.until("all is healthy", &["status", "--json"], is_healthy);
 
-    // A paused agent keeps its replicas, but the shim ends the singleton when its lease is over.
+    // A paused agent keeps its replicas, but the shim stops the singleton when its lease expires.
     let status = fleet.until("all is healthy", &["status", "--json"], is_healthy);
     let host: u16 = singleton(&status).trim_start_matches('n').parse().unwrap();
     fleet.signal(host, "-STOP");

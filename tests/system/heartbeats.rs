@@ -1,4 +1,4 @@
-//! The way of heartbeats in a small fleet with TLS: in a stream, to the leader.
+//! Heartbeat streams from agents to the leader, in a small fleet with TLS.
 
 use std::fs;
 use std::process::Command;
@@ -57,7 +57,7 @@ fn agents_connect_to_the_leader_and_survive_a_stalled_one() {
     });
 }
 
-/// Opens a stream with the certificate of a node whose agent is dead. Returns the refusal of its first heartbeat after `exclude`.
+/// Opens a stream with the certificate of a node whose agent is dead. Returns the error for its first heartbeat after `exclude`.
 fn rejection_after(exclude: impl FnOnce(&SecureCluster)) -> String {
     let mut cluster = SecureCluster::start();
     cluster.join(&["n1"]);
@@ -65,7 +65,7 @@ fn rejection_after(exclude: impl FnOnce(&SecureCluster)) -> String {
     let keyring = Keyring::new(IdentityDirectory::new(cluster.data("n1")).load().unwrap().unwrap());
     let options = HttpOptions { idle: Duration::from_secs(600), ..HttpOptions::default() };
     let client = Client::over(keyring.http(options, ExpectedPeer::Server), [cluster.url("s1")]);
-    // An agent that has started after a removal may join again, so only its certificate speaks against this one.
+    // An agent that started after a removal may rejoin, so this one can only be rejected for its certificate.
     let node = Name::new("n1").unwrap();
     let alive = Alive::new(Timestamp::from_millis(4_000_000_000_000), 1);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();

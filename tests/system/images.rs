@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::common::{TestEnvironment, example};
 
-/// Writes a script that stands for the program, which is too large to be copied many times.
+/// Writes a stub for the binary, which is too large to copy many times.
 fn program(environment: &TestEnvironment) -> PathBuf {
     let path = environment.write("program", &format!("#!/bin/sh\nexec {} \"$@\"\n", env!("CARGO_BIN_EXE_icefield")));
     fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();

@@ -1,5 +1,4 @@
-//! Members of a cluster that try to do more than they may: a compromised node, and people whose token was revoked. Also
-//! tests the audit log of those who read secrets.
+//! Privilege escalation by insiders: a compromised node, and users with revoked tokens. Also tests the auditing of secret reads.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read, Write};
@@ -104,7 +103,7 @@ fn collector() -> (String, mpsc::Receiver<String>) {
     (url, lines)
 }
 
-/// Answers one request, closes the connection and returns the request's body.
+/// Serves one request, closes the connection and returns the request's body.
 fn answer(stream: TcpStream, status: &str) -> std::io::Result<String> {
     let mut reader = BufReader::new(stream);
     let mut length = 0;
@@ -146,7 +145,7 @@ fn secret_reads_are_audited_and_revoked_users_are_disconnected() {
     cluster.environment.ok(["apply".as_ref(), file.as_os_str(), "--yes".as_ref()]);
     cluster.until("all is healthy", &["status", "--json"], all_healthy);
 
-    // Follows the log through each of the two servers, of which one does not lead.
+    // Follows the log through both servers, one of which is a follower.
     let vera = cluster.token(&["auth", "token", "create", "vera", "--role", "viewer"]);
     let mut following = Vec::new();
     for server in ["s1", "s2"] {
@@ -170,7 +169,7 @@ fn secret_reads_are_audited_and_revoked_users_are_disconnected() {
     let backup = cluster.environment.path("backup");
     let key = cluster.environment.path("key");
     cluster.environment.ok(["cluster".as_ref(), "backup".as_ref(), backup.as_os_str(), "--key-out".as_ref(), key.as_os_str()]);
-    // Nobody has an admin's token any more, but one can be created on the machine of a server.
+    // All admin tokens are lost, but a new one can be created on a server's machine.
     fs::remove_dir_all(cluster.environment.path("home")).unwrap();
     let data = cluster.data("s1");
     let recover = ["auth", "token", "recover", "--server", &first, "--data", data.to_str().unwrap()];

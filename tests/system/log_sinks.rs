@@ -1,4 +1,4 @@
-//! Log sinks: output that leaves the machine, with servers that speak the real protocols and misbehave.
+//! Log shipping, to fake sinks that speak the real protocols and inject faults.
 
 use std::fs;
 use std::io::Write as _;
@@ -30,7 +30,7 @@ fn numbered(numbers: std::ops::Range<u32>) -> Vec<String> {
     numbers.map(|number| format!("line {number}")).collect()
 }
 
-/// Returns the lines that a server has got by Loki's protocol, without repetitions.
+/// Returns the lines that a server received over Loki's protocol, deduplicated.
 fn loki_lines(server: &LogServer) -> Vec<String> {
     let mut values: Vec<(u64, String)> = Vec::new();
     for (_, body) in server.accepted() {
@@ -149,7 +149,7 @@ fn a_faulty_sink_eventually_receives_every_line() {
     let note = |cluster: &SecureCluster| cluster.environment.ok(["status"]);
     wait_for("the status tells", || note(&cluster).contains("log sink central is failing: "));
     assert!(note(&cluster).contains("503 Service Unavailable: busy"), "{}", note(&cluster));
-    // The next agent continues where the last one was.
+    // The restarted agent resumes where it left off.
     cluster.kill("n1");
     write(&cluster, 200..300);
     loki.set(SinkBehavior::Healthy);
@@ -175,7 +175,7 @@ fn a_faulty_sink_eventually_receives_every_line() {
     );
     assert!(reported.contains(&"rejected log lines from n1: 400 Bad Request: it is bad".to_owned()), "{reported:?}");
 
-    // The end of what a removed service has written is sent as well, and nothing of it stays.
+    // The last lines of a removed service are also shipped, and then cleaned up.
     write(&cluster, 400..410);
     let without = fs::read_to_string(&file)
         .unwrap()

@@ -1,4 +1,4 @@
-//! A node in its intended form: systemd is its first process, and runs the agent as a service.
+//! A production-like node: systemd is PID 1, and runs the agent as a service.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -34,14 +34,13 @@ exec env -i container=icefield-test PATH="$PATH" SYSTEMD_UNIT_PATH="/run/systemd
 
 struct Machine {
     process: Child,
-    /// The id of the machine's first process, as seen from outside.
+    /// The host PID of the machine's init process.
     first: u32,
     _group: ControlGroup,
 }
 
 impl Machine {
-    /// Starts a machine with the program `manager` as its first process. Its units are in the directory `own`, and
-    /// `wanted` has the names of those to start.
+    /// Starts a machine with `manager` as PID 1. Its units are in the directory `own`, and `wanted` names those to start.
     fn start(manager: &Path, own: &Path, wanted: &str) -> Self {
         for target in TARGETS {
             let wants = if target == "default" { format!("Wants={wanted}\n") } else { String::new() };
@@ -86,7 +85,7 @@ impl Machine {
         names.filter(|name| name.starts_with("icefield-")).collect()
     }
 
-    /// Returns the path from outside of a file on the machine.
+    /// Returns the host path of a file on the machine.
     fn path(&self, inside: &str) -> PathBuf {
         Path::new(&format!("/proc/{}/root", self.first)).join(inside)
     }
@@ -157,7 +156,7 @@ fn system_units_run_as_dedicated_users() {
     assert_eq!(pid, replicas(&status)[0]["pid"].to_string());
     assert_ne!(fs::metadata(machine.path(&format!("proc/{pid}/status"))).unwrap().uid(), 0);
 
-    // Another size reaches the unit that runs.
+    // A resize is applied to the running unit.
     wait_for("less CPU for web", || machine.property(&web, "CPUWeight").parse().is_ok_and(|weight: u32| weight < 10));
 
     // A killed agent is restarted, and nothing else is affected.

@@ -81,7 +81,7 @@ fn all_servers_are_replaced_one_by_one_and_clients_stay_connected() {
     cluster.agent("n1", &["s1"], &["--join", "@gone"]);
     deploy(&cluster, 9);
 
-    // A server that was replaced while it was off ends at its next start.
+    // A server that was replaced while it was down exits at its next start.
     cluster.server("s2", &[]);
     let log = cluster.ended("s2");
     assert!(log.contains("server s2 was removed from the cluster"), "{log}");

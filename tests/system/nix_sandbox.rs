@@ -1,4 +1,4 @@
-//! The limits of a Nix that evaluates and builds a stranger's file.
+//! The sandbox in which Nix evaluates and builds untrusted files.
 
 use std::fs;
 use std::process::Stdio;
@@ -8,7 +8,7 @@ use icefield_lab::require;
 
 use crate::common::{TestEnvironment, WAIT_TIMEOUT};
 
-/// Returns a work directory with a declaration whose package is `shop/web.nix`.
+/// Returns a work directory with a config whose package is `shop/web.nix`.
 fn shop() -> TestEnvironment {
     require::program("nix");
     let mut environment = TestEnvironment::new();

@@ -1,4 +1,4 @@
-//! `apply --on nomad` against a model of Nomad's HTTP API, which is written after its public description.
+//! `apply --on nomad` against a fake of Nomad's HTTP API, based on its public documentation.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ struct NomadModel {
     jobs: BTreeMap<String, Vec<Value>>,
     registered: Vec<String>,
     index: u64,
-    /// True if somebody else changes each job right after it was planned.
+    /// True if a concurrent writer changes each job right after it is planned.
     has_rival: bool,
 }
 

@@ -73,7 +73,7 @@ fn block_on<T>(work: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(work)
 }
 
-/// Sends all requests at once. Returns the name that each gets, or the refusal.
+/// Sends all requests concurrently. Returns the assigned name or the error for each.
 fn enroll(cluster: &SecureCluster, requests: &[EnrollRequest]) -> Vec<String> {
     block_on(futures_util::future::join_all(requests.iter().map(|request| async {
         let authority = request.token.parse::<JoinToken>().unwrap().authority();
@@ -102,7 +102,7 @@ fn machines_that_join_at_once_get_the_next_names_up_to_the_limit() {
     assert_eq!(answers.iter().filter(|answer| answer.contains("reached its use limit")).count(), 3, "{answers:?}");
     assert!(cluster.environment.ok(["auth", "join-token", "list"]).contains("30 of 30"));
 
-    // A response that was lost is given again, until another machine has the name.
+    // A retry gets the same response, until another machine has taken the name.
     let first = answers.iter().position(|answer| answer.starts_with("web-")).unwrap();
     let name = answers[first].as_str();
     let repeated = &requests[first..=first];
@@ -170,7 +170,7 @@ fn joining_with_a_seed_is_idempotent() {
     let mut cluster = start();
     cluster.environment.ok(["machine", "seed", "web", "--count", "3", "--out", "seeds"]);
 
-    // The servers come later.
+    // The servers start later.
     cluster.kill("s1");
     boot(&mut cluster, "first", "web-1");
     wait_for_output(&cluster, "first", "cannot reach any server of the cluster", 1);

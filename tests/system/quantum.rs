@@ -143,7 +143,7 @@ mod platforms {
     #[test]
     fn a_split_run_outlives_a_node_and_ctrl_c_removes_one() {
         let environment = TestEnvironment::new();
-        // Each rack has room for exactly four replicas, so those of a lost node must go to the other.
+        // Each rack has capacity for exactly four replicas, so those of a lost node must move to the other.
         let racks = r#"cluster("lab")
 for name, rack in [("a", "1"), ("b", "1"), ("c", "2"), ("d", "2")]:
     node(name, cpu = 2, memory = "1GiB", labels = {"rack": rack})"#;

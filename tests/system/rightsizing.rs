@@ -1,4 +1,4 @@
-//! Sizes that follow the use of replicas, pools that follow the replicas, and the risks of nodes.
+//! Vertical autoscaling, node autoscaling and node failure prediction.
 
 use std::fs;
 
@@ -104,7 +104,7 @@ fn a_replica_leaves_a_node_that_runs_short_of_cpu() {
     require::program("python3");
     let environment = TestEnvironment::new();
     let program = environment.write("work.py", WORK);
-    // Both replicas fit on n1 by their sizes, and use more than it has.
+    // Both replicas fit on n1 by their requests, but their usage exceeds its capacity.
     let text = format!(
         r#"cluster("c")
 node("n1", cpu = "40m", memory = "1GiB")
@@ -133,7 +133,7 @@ service("app", run = exec(["sleep", "1000"]), replicas = 4, cpu = var("cpu"), up
         cluster.environment.ok(["apply", file.to_str().unwrap(), "--yes", "--no-wait", "-D", &format!("cpu={cpu}")]);
     };
     apply(&cluster, "500m");
-    // A file stands for the power of a machine.
+    // A file represents the power state of a machine.
     let switches = cluster.environment.path("on");
     fs::create_dir(&switches).unwrap();
     let start = format!("cd {switches:?} && echo $ICEFIELD_JOIN_TOKEN > new$$ && mv new$$ $ICEFIELD_NODE");

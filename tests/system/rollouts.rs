@@ -1,4 +1,4 @@
-//! Rollouts of real processes while clients call them all the time.
+//! Rollouts of real processes under continuous client traffic.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -15,8 +15,7 @@ use serde_json::Value;
 use crate::common::secure::wait_for;
 use crate::common::{DevCluster, Outcome, TestEnvironment, all_healthy, get, kill};
 
-/// A web server that answers with its version. Of the bad versions, one ends at once, one never answers, and one
-/// answers well for three seconds only.
+/// A web server that responds with its version. Of the bad versions, one exits immediately, one hangs, and one fails after three seconds.
 const APP: &str = r#"
 import os, socketserver, sys, time
 from http.server import BaseHTTPRequestHandler
@@ -59,7 +58,7 @@ const SURGING: &str = r#"rolling(max_unavailable = 0, max_surge = 1, healthy_for
 const CANARY: &str = r#"canary(count = 1, manual_promotion = True, healthy_for = "500ms", deadline = "15s")"#;
 const BLUE_GREEN: &str = r#"blue_green(scale_down_delay = "1s", healthy_for = "500ms", deadline = "15s")"#;
 
-/// Writes the same declaration with fifty replicas on ten nodes, and with longer timeouts for small machines.
+/// Writes the same config with fifty replicas on ten nodes, and with longer timeouts for small machines.
 fn large(environment: &TestEnvironment, version: &str, update: &str) -> PathBuf {
     let text = SPEC.replace("VERSION", version).replace("UPDATE", update).replace("15s", "3m").replace("30s", "120s");
     let text = text.replace("for name in [\"a\", \"b\", \"c\"]", "for name in [\"n%d\" % at for at in range(10)]");
@@ -87,12 +86,12 @@ fn apply(environment: &TestEnvironment, version: &str, update: &str) -> Outcome 
     environment.run(["apply".as_ref(), file.as_os_str(), "--yes".as_ref(), "--timeout".as_ref(), "3m".as_ref()])
 }
 
-/// The way in which a caller uses DNS answers.
+/// The DNS caching behaviour of a client.
 #[derive(Debug, Clone, Copy)]
 enum DnsUse {
-    /// It asks before each call.
+    /// Resolves before each request.
     Uncached,
-    /// It caches each response for its TTL.
+    /// Caches each answer for its TTL.
     Cached,
 }
 
@@ -146,7 +145,7 @@ fn call(dns: SocketAddr, dns_use: DnsUse, over: &AtomicBool, calls: &AtomicU64) 
             known = None;
         }
         let found = known.take().filter(|found| Instant::now() < found.until);
-        // Without a response, it asks again.
+        // Retry if the query gets no response.
         let Some(found) = found.or_else(|| resolver::resolve(dns, "http", "web.test.icefield")) else { continue };
         let replica = found.replicas[at % found.replicas.len()];
         calls.fetch_add(1, Ordering::Relaxed);
@@ -165,7 +164,7 @@ fn endpoints(cluster: &DevCluster<'_>) -> Option<Vec<String>> {
     answer["endpoints"].as_array()?.iter().map(url).collect()
 }
 
-/// Returns the distinct answers of all replicas that discovery lists.
+/// Returns the distinct responses of all replicas in service discovery.
 fn answers(cluster: &DevCluster<'_>) -> Vec<String> {
     let mut answers: Vec<String> = endpoints(cluster).unwrap().iter().filter_map(|url| get(url)).collect();
     answers.sort();

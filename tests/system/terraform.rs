@@ -131,7 +131,7 @@ fn volumes_and_machines_of_a_lost_state_are_not_destroyed() {
     assert!(doubled.code == Some(1) && doubled.stderr.contains("not in the Terraform state: web-1"), "{doubled:#?}");
 }
 
-/// Workers of a Kubernetes that is not there, so that no cluster is needed.
+/// Workers of a nonexistent Kubernetes cluster, so that the test needs no cluster.
 const WORKERS: &str = r#"
 cluster("shop")
 net = terraform("terraform_data", "net", {"input": var("net", default = "a")})

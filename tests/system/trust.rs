@@ -145,7 +145,7 @@ fn a_removed_server_is_rejected_by_agents_and_the_cli() {
     let listen = format!("127.77.0.1:{port}");
     let token = cluster.token(&["auth", "join-token", "create", "--node", "n1"]);
     cluster.agent("n1", &["s1", "s2"], &["--join", &token, "--listen", &listen]);
-    // The identity of s3, as an attacker has it who has taken over that machine.
+    // The identity of s3, as held by an attacker who has compromised that machine.
     let thief = KeyringContent::new(held(&cluster.data("s3")).bundle, held(&cluster.data("s3")).credential);
     let agent = || {
         let http = Keyring::new(thief.clone()).http(HttpOptions::default(), ExpectedPeer::Node(name("n1")));
@@ -178,7 +178,7 @@ fn a_removed_server_is_rejected_by_agents_and_the_cli() {
     // A client that knows of the removal sends no token to that server any more.
     cluster.environment.ok(["status"]);
     cluster.ended("s3");
-    // An attacker would delete the file that makes a removed server end.
+    // An attacker would delete the marker file that makes a removed server exit.
     fs::remove_file(cluster.data("s3").join("removed")).unwrap();
     cluster.server("s3", &[]);
     wait_for("the false server", || std::net::TcpStream::connect(third.trim_start_matches("https://")).is_ok());

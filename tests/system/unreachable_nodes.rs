@@ -1,5 +1,4 @@
-//! Nodes whose agents are silent for a while. Their replicas keep running, and replicas that are tied to the node are
-//! adopted unchanged.
+//! Temporarily unreachable nodes. Their replicas keep running, and those pinned to the node are adopted unchanged.
 
 use std::collections::BTreeMap;
 use std::thread::sleep;

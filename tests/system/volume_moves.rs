@@ -1,4 +1,4 @@
-//! Data that gets another service, another node, or a file outside of the cluster, without losing anything.
+//! Moving volume data to another service, another node or an export file, without loss.
 
 use std::fs;
 use std::path::PathBuf;
@@ -15,7 +15,7 @@ node("n1", cpu = 2, memory = "1GiB")
 node("n2", cpu = 2, memory = "1GiB")
 "#;
 
-/// A database that writes the next number again and again, and needs a moment to end.
+/// A database that keeps appending consecutive numbers, and takes a moment to shut down.
 fn database(name: &str, volume: &str) -> String {
     let program = "cd $VOLUME_DATA; trap 'sleep 0.5; exit 0' TERM; i=$$(cat log 2> /dev/null | wc -l); \
                    while true; do i=$$((i + 1)); echo $$i >> log; sleep 0.01; done";
@@ -163,7 +163,7 @@ fn a_move_to_a_node_that_dies_leaves_the_data_where_it_was() {
     let mut shop = Shop::start(&database("db", "volume()"));
     let (home, directory) = shop.home("db");
     let other = if home == "n1" { "n2" } else { "n1" };
-    // The database needs half a second to end, so nothing can be copied before this.
+    // The database takes half a second to shut down, so nothing can be copied before this.
     shop.ok(&["volume", "move", "db/0", other, "--yes", "--no-wait"]);
     shop.cluster.kill(other);
     shop.cluster.until("the move is given up", &["volume", "list", "--json"], |list| {

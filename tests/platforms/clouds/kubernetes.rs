@@ -26,7 +26,7 @@ builtins.mapAttrs (_: unit: unit.serviceConfig.ExecStart) config.systemd.service
 /// The last host, on which the commands run.
 const OPERATOR: u16 = 5;
 
-/// A machine. All its processes end with it.
+/// A simulated machine. Dropping it kills all its processes.
 struct KubernetesMachine(Child);
 
 impl Drop for KubernetesMachine {
@@ -115,7 +115,7 @@ fn workers_register_under_the_names_of_their_seeds() {
     assert!(read("workers-2").len() < 2_000 && worker["kubernetes"].get("control-plane").is_none());
     output(environment.command().args(seed("lured")).env("ICEFIELD_SECRET_T", worker["token"].as_str().unwrap()));
 
-    // The worker is there before its control plane.
+    // The worker boots before its control plane.
     let _worker = boot(&environment, (&hosts, 2), programs, "workers-2");
     let _control = boot(&environment, (&hosts, 1), programs, "control-1");
     until_logged(&environment, "control-1", "exit code 6");

@@ -1,4 +1,4 @@
-//! The real providers of Amazon, Google and Microsoft. They lie beside `terraform`, as conda-forge installs them.
+//! The real AWS, Google Cloud and Azure providers, which conda-forge installs next to `terraform`.
 
 use std::fs;
 use std::net::TcpStream;
@@ -12,7 +12,7 @@ use super::output;
 use crate::common::secure::{SecureCluster, wait_for};
 use crate::common::{TestEnvironment, example};
 
-/// Has Terraform take its providers from the directory beside it, and returns the path of these settings.
+/// Configures Terraform to load providers from the directory next to it, and returns the path of that config.
 fn use_local_providers(environment: &mut TestEnvironment, terraform: &Path) -> String {
     let plugins = terraform.parent().unwrap().with_file_name("plugins");
     let settings = format!("provider_installation {{\n  filesystem_mirror {{ path = {plugins:?} }}\n}}\n");
@@ -46,7 +46,7 @@ fn the_examples_are_valid() {
     }
 }
 
-/// Runs the real provider against Moto, which answers like Amazon's API and boots nothing.
+/// Runs the real provider against Moto, which mocks the AWS API and boots nothing.
 #[test]
 fn instances_get_their_seeds_and_another_type_replaces_them() {
     let terraform = require::program("terraform");

@@ -53,7 +53,7 @@ fn podman_generates_the_declared_command() {
     assert!(unit.contains("\nMemoryMax=") && unit.contains("\nRestart=always"), "{unit}");
 }
 
-/// Stands in for all that only Windows has, prints each call, and runs the script.
+/// Stubs the Windows-only commands, prints each call, and runs the script.
 const WINDOWS: &str = r#"
 foreach ($name in 'New-NetFirewallHyperVRule', 'Remove-NetFirewallHyperVRule', 'New-ScheduledTaskAction', 'New-ScheduledTaskTrigger',
     'New-ScheduledTaskPrincipal', 'New-ScheduledTaskSettingsSet', 'Register-ScheduledTask', 'Start-ScheduledTask', 'Copy-Item') {

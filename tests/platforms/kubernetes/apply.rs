@@ -87,7 +87,7 @@ fn only_our_own_objects_are_changed_and_pruned() {
     let mut lab = KubernetesLab::start(&NODES);
     lab.environment.write("icefield.star", SMALL);
     lab.environment.set("ICEFIELD_SECRET_KEY", "first");
-    // An object that the server refuses keeps all others from being written.
+    // If the API server rejects one object, none is written.
     assert_has(&lab.expect(1, "apply --yes -Dodd=True"), &["Deployment small/odd", "a/b/c"]);
     assert!(lab.api.get("/api/v1/namespaces/small").is_null());
 
@@ -110,7 +110,7 @@ fn only_our_own_objects_are_changed_and_pruned() {
     api.ok("DELETE", &format!("{deployments}/web"), &Value::Null);
     lab.expect(0, "apply --yes --take-over");
 
-    // The autoscaler's number stays, and a field that somebody has changed is put back.
+    // The autoscaler's replica count is kept, and a manually changed field is reverted.
     let web = "/apis/apps/v1/namespaces/small/deployments/web";
     api.ok("PATCH", web, &json!({ "spec": { "replicas": 4, "minReadySeconds": 0 } }));
     assert_has(&lab.expect(2, "plan"), &["Deployment: minReadySeconds", "0 to create, 1 to change"]);
@@ -122,7 +122,7 @@ fn only_our_own_objects_are_changed_and_pruned() {
         lab.pods("web").iter().all(|pod| before.iter().all(|old| old["metadata"]["uid"] != pod["metadata"]["uid"]))
     );
 
-    // A rollback finds its file, although no declaration has it any more.
+    // A rollback finds its file, although no config refers to it any more.
     let failed = lab.expect(3, "apply --yes -Dmore=False -Dconf=two -Dstate=broken");
     assert_has(&failed, &["web: rolled back, because no new replica became healthy", "has exited with status 1"]);
     let files: Vec<Value> =
@@ -133,7 +133,7 @@ fn only_our_own_objects_are_changed_and_pruned() {
     assert!(api.list("/apis/batch/v1/cronjobs").is_empty() && api.list("/apis/apps/v1/statefulsets").is_empty());
     wait_for("the pods of db to go", || lab.pods("db").is_empty());
 
-    // Another declaration in the same namespace prunes nothing, and replaces nothing.
+    // Applying another config in the same namespace prunes and replaces nothing.
     let other = |name: &str| format!("cluster(\"other\")\nservice({name:?}, run = container(\"app:1\"))");
     lab.environment.write("other.star", &other("web"));
     assert_has(&lab.expect(1, "plan other.star --namespace small"), &["small/web already exists"]);
@@ -163,7 +163,7 @@ fn kustomize_and_the_api_server_accept_every_object_kind() {
         )
     };
     kubectl("apply --server-side --validate=strict --warnings-as-errors -k out");
-    // Texts that YAML could take for something else arrive as they are.
+    // Strings that YAML could parse as another type arrive unchanged.
     let web = lab.api.get("/apis/apps/v1/namespaces/all/deployments/web");
     let value = |name| variable(&web["spec"]["template"], name);
     assert_eq!(["YES", "OCTAL", "CLOCK", "LINES"].map(value), ["no", "0o17", "22:22", " a\n\n#b\n"]);

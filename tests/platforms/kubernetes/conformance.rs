@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-/// The name of a system, and what it was seen to do.
+/// The name of each workload, and its observed behaviour.
 pub(super) type Observations = Vec<(&'static str, String)>;
 
 /// Compares the observations with the table that follows the comment `name`. With `UPDATE_SCHEMAS`, writes that table.

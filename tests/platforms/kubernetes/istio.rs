@@ -1,4 +1,4 @@
-//! Custom resources, judged by a real API server with the schemas and CEL rules of their own projects.
+//! Custom resources, validated by a real API server against their upstream schemas and CEL rules.
 //!
 //! Those are not part of this repository. `ICEFIELD_CRDS` names a directory with them; see CONTRIBUTING.md.
 

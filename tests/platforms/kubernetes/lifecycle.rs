@@ -30,10 +30,10 @@ system("canary", "new" if step >= 3 else "old", replicas = 3, update = canary(ma
 
 const RUN: &str = "#!/bin/sh\ntest \"$STATE\" != broken && exec sleep 100000\n";
 
-/// A healthy replica: something that a new process does not share with it, and its node.
+/// A healthy replica: an ID that changes when it restarts, and its node.
 type Replica = (String, String);
 
-/// The things that are done differently on each platform.
+/// The platform-specific operations.
 trait Cluster {
     /// Runs a command, and returns its exit code.
     fn run(&self, command: &str) -> i32;
@@ -79,7 +79,7 @@ impl Cluster for KubernetesLab {
     }
 
     fn lose_node(&self, node: &str) {
-        // Kubernetes evicts the pods of a silent node by such a taint, too, but only after five minutes.
+        // Kubernetes also evicts pods from an unreachable node with such a taint, but only after five minutes.
         let taints = json!([{ "key": "lost", "effect": "NoExecute" }]);
         self.api.ok("PATCH", &format!("/api/v1/nodes/{node}"), &json!({ "spec": { "taints": taints } }));
     }

@@ -1,4 +1,4 @@
-//! Declarations on a real control plane of Kubernetes.
+//! Deployments to a real Kubernetes control plane.
 
 mod workloads;
 mod apply;
@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 
 use crate::common::{Outcome, TestEnvironment, assert_has, text};
 
-/// A control plane with all its programs, and an environment whose commands are its administrator.
+/// A complete control plane, and a test environment with admin credentials for it.
 struct KubernetesLab {
     _kubelets: SimulatedKubelets,
     plane: ControlPlane,
@@ -45,7 +45,7 @@ impl KubernetesLab {
         outcome.stdout + &outcome.stderr
     }
 
-    /// Returns the pods of a service that are not ending.
+    /// Returns the pods of a service that are not terminating.
     fn pods(&self, service: &str) -> Vec<Value> {
         let mut pods = self.api.list(&format!("/api/v1/pods?labelSelector=icefield.dev/service={service}"));
         pods.retain(|pod| pod["metadata"]["deletionTimestamp"].is_null());

@@ -1,4 +1,4 @@
-//! The scheduler, with no other permissions than its own.
+//! Icefield's Kubernetes scheduler, running with only its own RBAC permissions.
 
 use std::collections::BTreeSet;
 use std::process::{Child, Command};
@@ -62,7 +62,7 @@ impl Instance {
     }
 }
 
-/// Installs the scheduler, and starts an instance that leads.
+/// Installs the scheduler, and starts an instance that becomes the leader.
 fn install(lab: &KubernetesLab) -> Instance {
     lab.environment.write("icefield.star", FILE);
     let address = reserve_port().unwrap().to_string();
@@ -80,7 +80,7 @@ fn reason(pod: &Value) -> &str {
     text(&pod["metadata"]["annotations"]["icefield.dev/reason"])
 }
 
-/// Makes a pod without a controller, and returns it as it is admitted.
+/// Creates a pod without a controller, and returns it as admitted.
 fn bare_pod(lab: &KubernetesLab, name: &str) -> Value {
     let labels = json!({ "icefield.dev/placement": "engine", "icefield.dev/service": "bare" });
     let pod = json!({ "metadata": { "name": name, "labels": labels }, "spec": { "containers": [{ "name": "c", "image": "app:1" }] } });
@@ -104,7 +104,7 @@ fn the_scheduler_places_explains_and_rebalances() {
     let explained = lab.expect(0, &format!("explain {pod}"));
     assert!(explained.contains(&pod) && explained.matches(" is on ").count() == 1, "{explained}");
 
-    // Nothing follows this update but the scheduler.
+    // Only the scheduler watches this update.
     assert!(!lab.expect(0, "apply --yes --no-wait -Drelease=2").contains("scheduler is not running"));
     wait_for("the update", || lab.expect(0, "status web").contains(" done"));
     assert!(lab.pods("web").iter().all(|pod| variable(pod, "RELEASE") == "2"));
@@ -177,7 +177,7 @@ fn pods_are_not_blocked_while_the_scheduler_is_down() {
     let lab = KubernetesLab::start(&NODES);
     let first = install(&lab);
     lab.expect(0, "apply --yes");
-    // The API server reaches only the first address. So the instance there follows, and gates pods for a leader that is dead.
+    // The API server only reaches the first address. The instance there is a follower, and gates pods for a dead leader.
     let leader = Instance::start(&lab, &reserve_port().unwrap().to_string());
     let address = first.1.clone();
     first.signal("TERM");
@@ -193,7 +193,7 @@ fn pods_are_not_blocked_while_the_scheduler_is_down() {
     });
     assert_eq!(follower.metric("leader"), Some(1));
 
-    // The engine does not know that this pod keeps those of other namespaces away, and chooses a node that the scheduler refuses.
+    // The engine does not know this pod's cross-namespace anti-affinity, and chooses a node that kube-scheduler rejects.
     let term =
         json!({ "topologyKey": "tier", "namespaceSelector": {}, "labelSelector": { "matchLabels": { "team": "a" } } });
     let containers = json!([{ "name": "c", "image": "app:1" }]);

@@ -1,4 +1,4 @@
-//! The first half of the conformance suite: what programs see and whom they reach, with a real kubelet.
+//! The first half of the conformance suite: the environment and connectivity of workloads, with a real kubelet.
 
 use std::io::Read as _;
 use std::net::{SocketAddr, TcpStream};
@@ -76,7 +76,7 @@ system("vault", "echo vault answers", namespace = "bank")
     write_script(&environment.path("app/serve"), SERVE);
 }
 
-/// Returns the answer of a system. Waits while it has none, because routes follow a moment after health.
+/// Returns a workload's response. Retries until there is one, because routes lag slightly behind readiness.
 fn ask(name: &str, address: SocketAddr) -> String {
     let mut answer = String::new();
     wait_for(&format!("{name} to answer"), || {
@@ -150,7 +150,7 @@ service("hello", run = nix(nix_text("busybox", {BUSYBOX_PACKAGE:?}), ["nc", "-ll
     assert!(answer.starts_with("`/nix/store/"), "{answer}");
 }
 
-/// Shows the ends of the logs in a directory if the test fails.
+/// Prints the tail of each log in a directory if the test fails.
 struct LogsOnFailure(std::path::PathBuf);
 
 impl Drop for LogsOnFailure {
@@ -162,7 +162,7 @@ impl Drop for LogsOnFailure {
     }
 }
 
-/// Returns the cgroups that runc has made for containers of containerd, which it names by their ids.
+/// Returns the cgroups that runc created for containerd, which are named by container ID.
 fn cgroups() -> Vec<std::path::PathBuf> {
     let entries = |directory: &std::path::Path| {
         std::fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
@@ -171,7 +171,7 @@ fn cgroups() -> Vec<std::path::PathBuf> {
     all.filter(|path| path.file_name().is_some_and(|name| name.len() == 64)).collect()
 }
 
-/// Removes the empty cgroups that are not among those from before. Killing a node leaves them behind.
+/// On drop, removes new empty cgroups, which killing a node leaks.
 struct LeakedCgroups(Vec<std::path::PathBuf>);
 
 impl Drop for LeakedCgroups {

@@ -39,7 +39,7 @@ impl Cluster {
         cluster
     }
 
-    /// Makes a guest a node by `icefield install`.
+    /// Joins a guest to the cluster with `icefield install`.
     pub(crate) fn join(&self, guest: &Guest, node: &str) {
         self.join_as(guest, node, "root");
     }

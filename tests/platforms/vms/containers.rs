@@ -1,4 +1,4 @@
-//! Containers on a whole machine: with systemd, cgroups of version 2, crun, and Podman's bridge.
+//! Containers in a VM with systemd, cgroup v2, crun and Podman's bridge network.
 
 use icefield_lab::TestImage;
 
@@ -39,7 +39,7 @@ fn run_as(user: &str) {
     let limit = cluster.environment.ok(["exec", "web/0", "--", "cat", "/sys/fs/cgroup/memory.max"]);
     assert_eq!(limit, format!("{}\n", 32 << 20));
 
-    // The system's own systemd lets no other user create groups beside a service, which a restart needs.
+    // The system instance of systemd does not let other users create sibling cgroups of a service, which a restart needs.
     if user == "root" {
         let before = cluster.replica("web")["pid"].clone();
         guest.shell("systemctl restart icefield-agent");

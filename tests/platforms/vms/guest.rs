@@ -13,7 +13,7 @@ use icefield_lab::Hosts;
 use super::image::Image;
 use super::run;
 
-/// The longest time that something may take on an emulated machine, such as its start.
+/// The timeout for operations on an emulated machine, such as booting.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// The emulator of a small machine. KVM would be ten times faster, but can hang where it does not work.
@@ -53,9 +53,9 @@ impl Guest {
         let address = self.address();
         let port = self.number;
         let mut command = hosts.command(0);
-        // It ends with the thread of its test, even if that is killed.
+        // The emulator exits with its test's thread, even if that is killed.
         command.args(["setpriv", "--pdeathsig", "KILL"]);
-        // With random addresses, the emulator translates every program again at each of its starts.
+        // With ASLR, the emulator would retranslate a binary each time it starts.
         command.args(EMULATOR).arg("-kernel").arg(&self.kernel).arg("-append").arg(format!(
             "console=ttyS0 root=/dev/nvme0n1 rootwait rw mitigations=off init_on_alloc=0 norandmaps net.ifnames=0 \
              systemd.hostname={name} ip={address}:::255.255.0.0::eth0:off"
@@ -103,7 +103,7 @@ impl Guest {
         let start = Instant::now();
         while !condition(self) {
             assert!(start.elapsed() < WAIT_TIMEOUT, "waited in vain for {} until {what}", self.name);
-            // Each question costs the emulator time.
+            // Each poll slows down the emulator.
             sleep(Duration::from_millis(500));
         }
     }

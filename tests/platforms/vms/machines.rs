@@ -16,7 +16,7 @@ use crate::common::{Outcome, TestEnvironment, all_healthy, example, get, replica
 /// The packages that `docs/machines.md` names.
 const PACKAGES: &str =
     "systemd-sysv,systemd-resolved,udev,dbus,linux-image-cloud-amd64,cloud-init,openssh-server,busybox";
-/// The longest time that something may take on emulated machines that share two CPUs.
+/// The timeout for operations on emulated machines that share two CPUs.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The root file system of the machines.
@@ -27,7 +27,7 @@ static ROOT: LazyLock<PathBuf> = LazyLock::new(|| {
     root
 });
 
-/// A computer with a network of its own. Its machines are destroyed when this value is dropped.
+/// A workstation with an isolated network. Dropping it destroys its VMs.
 struct Workstation {
     environment: TestEnvironment,
     root: String,
@@ -36,7 +36,7 @@ struct Workstation {
 
 impl Workstation {
     fn new() -> Self {
-        // The downloads come first, because this thread's new network has no way out.
+        // Download first: this thread's new network namespace has no outbound route.
         let root = format!("root={}", ROOT.display());
         let hosts = Hosts::new(1).unwrap();
         Hosts::enter(&hosts.namespace(1)).unwrap();
@@ -114,9 +114,9 @@ impl Workstation {
         urls
     }
 
-    /// Writes a script that stands for another version of the program: it runs `before`, and then the copy `/opt/icefield`.
+    /// Writes a script that fakes another version of the binary: it runs `before`, and then the copy `/opt/icefield`.
     fn version(&self, name: &str, before: &str) {
-        // Emulated servers that share CPUs cannot answer each other within the usual time.
+        // Emulated servers that share CPUs cannot meet the default heartbeat timeout.
         let script = format!("#!/bin/sh\n{before}\nICEFIELD_HEARTBEAT=1s exec /opt/icefield \"$@\"\n");
         let path = self.environment.write(name, &script);
         fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
@@ -268,7 +268,7 @@ fn machines_join_by_credentials_and_are_installed_and_upgraded_by_ssh() {
     assert!(outcome.code == Some(3) && outcome.stdout.contains("web-2 is rolled back"), "{outcome:#?}");
     assert!(installed(2).contains("second") && installed(1).contains("broken"), "the only server cannot go back");
 
-    // A node becomes a server, too. A server that does not come up goes back before the next one is touched.
+    // A node also becomes a server. A server that fails to start is rolled back before the next one is upgraded.
     install(2, &["--as-server", "--yes"]);
     until("both servers vote", || {
         let answer: Value = serde_json::from_str(&operator(&["cluster", "member", "list", "--json"]).stdout).unwrap_or_default();

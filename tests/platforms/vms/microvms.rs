@@ -72,7 +72,7 @@ fn a_kernel_with_a_root_in_firecracker_conforms() {
     let has_firecracker = Command::new("firecracker").arg("--version").output().is_ok();
     if has_firecracker && fs::File::options().read(true).write(true).open("/dev/kvm").is_ok() {
         environment.set("ICEFIELD_NO_KVM", "0");
-        // Firecracker has no power to cut, and ends when its guest restarts.
+        // Firecracker does not support power-off; it exits when its guest reboots.
         write_busybox_root(&environment.path("root"), &INIT.replace("poweroff", "reboot"));
     } else {
         // The users of services may not be able to reach the target directory.
@@ -125,7 +125,7 @@ fn boot_failures_are_explained_and_snapshot_clones_are_unique() {
     node.wait_for_cleanup();
 }
 
-/// Plays the function of nixpkgs that evaluates modules. Its system is a script from the store, and it only parses Icefield's module.
+/// A stub of nixpkgs' `eval-config.nix`. Its system is a script from the store, and it only parses Icefield's module.
 const EVAL_CONFIG: &str = r#"{ system, modules, ... }:
 let
   make = name: script: derivation { inherit name system; builder = "/bin/sh"; args = [ "-c" "PATH=/usr/bin:/bin; ${script}" ]; };

@@ -4,7 +4,7 @@ use super::cluster::Cluster;
 use super::guest::Guest;
 use super::image::Image;
 
-/// A database that takes five seconds to end, and keeps a record of its own life.
+/// A database that takes five seconds to shut down, and logs its starts and stops.
 const FILE: &str = r#"
 cluster("shop", lease = "60s")
 node("one", cpu = 1, memory = "256MiB")
@@ -18,7 +18,7 @@ service("db", cpu = "10m", memory = "16MiB", stop_grace = "20s", volumes = {"dat
 
 #[test]
 fn a_machine_that_reboots_comes_back_with_its_services_and_their_data() {
-    // The image comes first: it needs downloads, and the cluster takes this thread to a network without a way out.
+    // Build the image first: it needs downloads, and the cluster moves this thread to an isolated network.
     let directory = tempfile::tempdir().unwrap();
     let image = Image::create(directory.path());
     let mut cluster = Cluster::start();
@@ -32,7 +32,7 @@ fn a_machine_that_reboots_comes_back_with_its_services_and_their_data() {
         |cluster: &Cluster| cluster.node("one")["state"] == "ready" && cluster.replica("db")["state"] == "healthy";
     assert_eq!(life(&guest), "started\n");
 
-    // The database has its time to end, and the cluster knows at once that the machine is gone.
+    // The database gets its grace period, and the cluster learns immediately that the machine is down.
     let before = boot_id(&guest);
     let _ = guest.try_shell("systemctl reboot");
     guest.until("the database is stopping", |_| cluster.replica("db")["state"] == "stopping");
@@ -42,7 +42,7 @@ fn a_machine_that_reboots_comes_back_with_its_services_and_their_data() {
     assert_ne!(boot_id(&guest), before);
     assert_eq!(cluster.replica("db")["restarts"], 0, "a reboot is no failure of the database");
 
-    // A power cut gives nobody time.
+    // A power cut allows no graceful shutdown.
     guest.cut_power();
     guest.power_on(&cluster.hosts);
     guest.until("the database runs again", |guest| life(guest) == "started\nstopping\nstopped\nstarted\nstarted\n");

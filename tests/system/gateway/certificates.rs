@@ -70,7 +70,7 @@ impl Drop for Running {
     }
 }
 
-/// Uses Pebble, the CA that Let's Encrypt makes for tests. It checks all challenges for real.
+/// Uses Pebble, the test CA of Let's Encrypt, which really validates all challenges.
 #[test]
 fn certificates_are_ordered_by_all_challenges_shared_and_renewed() {
     require::programs(&["pebble", "curl"]);

@@ -14,8 +14,8 @@ use crate::common::{DevCluster, TestEnvironment, all_healthy, kill, service};
 const GATEWAY: &str = r#"gateway("public", on = {"role": "edge"}, http = dynamic(), access_log = False, routes = [
     route("a.test", to = var("to", default = "web")), route("a.test/socket", to = "api")])"#;
 
-/// Sends requests until `stop`, and never repeats one. It opens another connection only if a response says so, or after ten requests.
-/// Returns the number of requests, or the first failure.
+/// Sends requests until `stop`, without retries. Reconnects only if a response asks for it, or after ten requests. Returns the number of
+/// requests, or the first failure.
 fn visit(gateway: &Ingress, stop: &AtomicBool) -> std::io::Result<usize> {
     let mut count = 0;
     while !stop.load(Relaxed) {

@@ -20,7 +20,7 @@ impl Drop for Running {
     }
 }
 
-/// The requests that both proxies must answer alike, each with the options of curl.
+/// Requests that both proxies must handle identically, each with its curl options.
 const REQUESTS: &[(&str, &[&str])] = &[
     (
         "http://a.test/x?y=1",
@@ -60,7 +60,7 @@ const REQUESTS: &[(&str, &[&str])] = &[
     ("http://a.test/mine/x", &["-H", "X-User: root", "-H", "X_User: root", "-b", "session=anna"]),
 ];
 
-/// Returns what a client and a service can see of a request, except the words of a proxy's own refusals.
+/// Returns what the client and the upstream observe of a request, except the wording of a proxy's own errors.
 fn observe(proxy: &Ingress, url: &str, options: &[&str]) -> Value {
     let answer = proxy.curl(url, options);
     let is_refusal = answer.status >= 300 && !answer.body.contains("Back soon");

@@ -24,7 +24,7 @@ fn malicious_clients_and_upstreams_do_not_affect_others() {
     let flood = format!("GET / HTTP/1.1\r\nHost: a.test\r\n{}\r\n", "A: b\r\n".repeat(5_000));
     assert!(talk(&mut gateway.connect("http"), &flood, "\r\n").starts_with("HTTP/1.1 431"));
     assert_eq!(gateway.curl("http://a.test/garbage", &[]).status, 502);
-    // A service that agrees to another protocol than a WebSocket would get requests that no route has seen.
+    // An upstream that upgrades to a protocol other than WebSocket would get requests that bypass routing.
     assert_eq!(gateway.curl("http://a.test/socket", &["-H", "Connection: Upgrade", "-H", "Upgrade: h2c"]).status, 502);
     resets(&gateway);
     assert!(is_served());
@@ -34,7 +34,7 @@ fn malicious_clients_and_upstreams_do_not_affect_others() {
     assert!(is_served(), "one client has crowded out the others");
     drop(crowd);
 
-    // It goes on sending, but never completes its head.
+    // Slowloris: the client keeps sending, but never completes its headers.
     let start = std::time::Instant::now();
     while slow.write_all(b"x").is_ok() {
         assert!(start.elapsed().as_secs() < 100, "a slow client is served for ever");
@@ -119,13 +119,13 @@ fn smuggling(gateway: &Ingress) {
             assert!(answers.starts_with("HTTP/1.1 ") && !answers.contains("/admin"), "{request}\n{answers}");
         }
     }
-    // A response to a hidden request would reach the next client on that connection.
+    // A response to a smuggled request would reach the next client on that connection.
     for _ in 0..10 {
         assert_eq!(gateway.curl("http://a.test/mine", &[]).seen()["path"], "/mine");
     }
 }
 
-/// Opens streams of HTTP/2 and resets each at once, until the gateway ends the connection.
+/// Rapid reset: opens HTTP/2 streams and resets each immediately, until the gateway closes the connection.
 fn resets(gateway: &Ingress) {
     let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
         [&[0, 0, payload.len() as u8, kind, flags], &stream.to_be_bytes()[..], payload].concat()

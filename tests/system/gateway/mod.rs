@@ -1,4 +1,4 @@
-//! Gateways, with real clients in front of them and real programs behind them.
+//! Ingress gateways, with real clients and real upstreams.
 
 mod certificates;
 mod changes;
@@ -35,7 +35,7 @@ backend("api")
     environment.write("icefield.star", &text)
 }
 
-/// Sets a flag when it is dropped, so that a failed test ends its visitors.
+/// Sets a flag on drop, so that a failed test stops its clients.
 pub(crate) struct StopOnDrop<'a>(pub(crate) &'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
@@ -50,12 +50,12 @@ pub(crate) struct Ingress {
     pub(crate) replica: Value,
 }
 
-/// The response that curl has got.
+/// A response received by curl.
 #[derive(Debug)]
 struct HttpResponse {
     /// The status; 0 if there was no response.
     status: u16,
-    /// The head, in small letters.
+    /// The response head, lowercased.
     head: String,
     body: String,
 }
@@ -95,7 +95,7 @@ impl Ingress {
         assert!(Command::new("kill").args(["-USR2", &self.replica["pid"].to_string()]).status().unwrap().success());
     }
 
-    /// Asks for `url`, whose host name leads to this replica.
+    /// Requests `url`, with its host name resolved to this replica.
     fn curl(&self, url: &str, options: &[&str]) -> HttpResponse {
         let target = format!("::{}", self.at(url.split_once(':').unwrap().0));
         let mut curl = Command::new("curl");

@@ -19,7 +19,7 @@ fn start_agent(cluster: &mut SecureCluster, hosts: &Hosts, node: u16, more: &[&s
     let name = format!("n{node}");
     let address = Hosts::address(node).to_string();
     let own = cluster.environment.command();
-    // Unlike `ip netns exec`, this keeps the cgroups in sight.
+    // Unlike `ip netns exec`, this keeps the cgroups mounted.
     let mut command = Command::new("nsenter");
     command.arg(format!("--net={}", hosts.namespace(node).display())).arg(own.get_program());
     command.args([
@@ -54,7 +54,7 @@ fn has_trusted_certificates(cluster: &SecureCluster, node: &str) -> bool {
     })
 }
 
-/// Returns all packets on the cable of `n2` while `traffic` runs.
+/// Captures all packets on the link of `n2` while `traffic` runs.
 fn capture(cluster: &SecureCluster, hosts: &Hosts, traffic: impl FnOnce()) -> String {
     let file = cluster.environment.path("packets");
     let mut tcpdump = hosts.command(2);
@@ -70,7 +70,7 @@ fn capture(cluster: &SecureCluster, hosts: &Hosts, traffic: impl FnOnce()) -> St
     packets()
 }
 
-/// Checks that a user can neither use the source port of another one's connection, nor answer at the port of a dead replica.
+/// Checks that a local user can neither reuse the source port of another's connection, nor hijack the port of a dead replica.
 fn impostors_fail(cluster: &SecureCluster, hosts: &Hosts, db: &str, seen: &Value) {
     let user = |node, name| config(cluster, node)["local"][name]["users"][0].to_string();
     let python = |node, user: &str, script: &str| {
@@ -84,7 +84,7 @@ fn impostors_fail(cluster: &SecureCluster, hosts: &Hosts, db: &str, seen: &Value
     let mut waiting = python(1, &user("n1", "web"), &call.replace("PATH", "slow"));
     wait_for("the request", || cluster.environment.ok(["logs", "db"]).contains("a slow request has arrived"));
     let victim = &service(seen, "db")["replicas"][0]["pid"];
-    // The end of the called side's worker resets the connection.
+    // The connection is reset when the destination's proxy worker exits.
     let proxy = service(seen, "mesh")["replicas"].as_array().unwrap().iter().find(|one| one["node"] == "n2").unwrap();
     kill(
         &fs::read_to_string(format!("/proc/{0}/task/{0}/children", proxy["pid"]))
@@ -102,7 +102,7 @@ fn impostors_fail(cluster: &SecureCluster, hosts: &Hosts, db: &str, seen: &Value
     let mut thief = python(2, &user("n2", "neighbour"), squat);
     BufReader::new(thief.stdout.as_mut().unwrap()).lines().next().expect("the thief has not started").unwrap();
     kill(victim);
-    // If the replica is back first, the thief never gets the port.
+    // If the replica restarts first, the attacker never gets the port.
     std::thread::sleep(std::time::Duration::from_millis(300));
     python(2, "0", "socket.create_connection(('127.0.0.1', 7432), 1)").wait().unwrap();
     assert_eq!(thief.try_wait().unwrap().filter(std::process::ExitStatus::success), None, "it has got a connection");
@@ -138,7 +138,7 @@ service("neighbour", run = exec(["python3", "PROGRAM"]), ports = {"orders": dyna
     assert!(packets.contains("api.service.icefield"), "the calls have passed this cable");
     assert!(!["a secret order", "HTTP/1", "/v1/a", "half-closed"].iter().any(|text| packets.contains(text)));
 
-    // Names lead to the mesh, too, with the declared port.
+    // DNS names also resolve to the mesh, with the declared port.
     let name_server =
         hosts.command(1).args(["busybox", "nslookup", "-type=a", "db.c.icefield", "127.0.0.1"]).output().unwrap();
     let answer = String::from_utf8_lossy(&name_server.stdout).into_owned();
@@ -155,7 +155,7 @@ service("neighbour", run = exec(["python3", "PROGRAM"]), ports = {"orders": dyna
 
     impostors_fail(&cluster, &hosts, by_name["at"][0].as_str().unwrap(), &seen);
 
-    // Rules that somebody deletes come back, and a new CA reaches the proxies.
+    // Deleted firewall rules are restored, and a new CA reaches the proxies.
     assert!(hosts.command(2).args(["nft", "flush ruleset"]).status().unwrap().success());
     let authorities = || ["n1", "n2"].map(|node| config(&cluster, node)["authorities"].as_str().unwrap().to_owned());
     let old = authorities()[0].clone();
@@ -166,7 +166,7 @@ service("neighbour", run = exec(["python3", "PROGRAM"]), ports = {"orders": dyna
     wait_for("the firewall", || status(&web, direct.clone()) == 0);
     wait_for("a new tunnel", || status(&web, json!({"to": "db"})) == 200);
 
-    // It goes on without the servers, also under the next agent.
+    // The mesh keeps working without the servers, even across an agent restart.
     cluster.kill("s1");
     for node in [1, 2] {
         cluster.kill(&format!("n{node}"));

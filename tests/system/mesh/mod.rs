@@ -39,7 +39,7 @@ mesh(rules = var("rules", default = "enforce"), exclude = ["web", "other"])
 allow("web", to = "api", methods = ["GET", "POST"], paths = [var("path", default = "/v1/*")])
 allow("web", to = "db")"#;
 
-/// Has the caller at `address` make calls; see `caller.py`. Returns the status and the text of each response.
+/// Sends requests from the caller at `address`; see `caller.py`. Returns the status and the body of each response.
 fn calls(address: &str, order: &Value) -> Vec<(u16, String)> {
     serde_json::from_str(&request(&format!("http://{address}/"), "POST", &order.to_string()).1).unwrap()
 }
@@ -95,7 +95,7 @@ fn calls_follow_the_rules_and_the_weights_without_root() {
     let hasty = json!({"to": "api", "path": "/slow", "headers": {"X-Request-Timeout-Ms": "100"}});
     assert_eq!(status(&other, hasty), 504);
 
-    // A rule that goes takes its WebSockets with it.
+    // Removing a rule closes its WebSockets.
     environment.ok(["apply", "--yes", "-D", "path=/socket"]);
     wait_for("the new rule", || status(&web, json!({"to": "api", "path": "/v1/a"})) == 403);
     std::thread::scope(|scope| {
@@ -204,7 +204,7 @@ allow("teller", to = "bank/vault", paths = ["/open"])"#
     let teller = Entrance::of(&cluster, "teller").at("orders");
     wait_for("a call through the mesh", || status(&teller, json!({"to": "bank.vault", "path": "/open"})) == 200);
     assert_eq!(status(&teller, json!({"to": "bank.vault", "path": "/closed"})), 403);
-    // A proxy would remove the header that the connection names.
+    // A proxy would strip the hop-by-hop header that `Connection` names.
     let headers = json!({"Connection": "x-direct", "X-Direct": "yes"});
     wait_for("a direct call", || {
         calls(&teller, &json!({"to": "api", "headers": headers}))[0].1.contains(r#""x-direct": "yes""#)

@@ -1,4 +1,4 @@
-//! The dashboard in a real Chromium. The scripts of `crates/control/dashboard/tests` do what a person does.
+//! The dashboard in a real Chromium, driven by the scripts in `crates/control/dashboard/tests`.
 
 use std::path::Path;
 use std::process::Command;
@@ -61,7 +61,7 @@ mod platforms {
         let environment = TestEnvironment::new();
         for file in std::fs::read_dir(example("shop")).unwrap().flatten().filter(|entry| entry.path().is_file()) {
             let text = std::fs::read_to_string(file.path()).unwrap();
-            // The charts are to have some points within the time of a test.
+            // Sample faster, so that the charts get some points during the test.
             let faster = text.replace("cluster(\"shop\")", "cluster(\"shop\")\ntelemetry(interval = \"2s\")");
             // A busy machine must not use up the error budget.
             let lenient = faster.replace(", latency = \"300ms\"", "");

@@ -1,4 +1,4 @@
-//! The cluster's own history, and the indicators that come of it.
+//! The built-in metrics history, and the SLIs computed from it.
 
 use std::fs;
 

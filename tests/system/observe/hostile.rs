@@ -1,4 +1,4 @@
-//! Services whose metrics are meant to harm.
+//! Services that expose malicious metrics.
 
 use icefield_lab::require;
 

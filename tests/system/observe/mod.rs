@@ -1,4 +1,4 @@
-//! Metrics, their history, objectives and the dashboard.
+//! Metrics, their history, SLOs and the dashboard.
 
 mod browser;
 mod history;
@@ -43,7 +43,7 @@ socketserver.TCPServer.allow_reuse_address = True
 socketserver.TCPServer((os.environ["ICEFIELD_ADDRESS"], int(os.environ["PORT_HTTP"])), Metrics).serve_forever()
 "##;
 
-/// Returns the declaration of the service `web`, which runs [`BUSY`], with an objective. `more` are further arguments of it.
+/// Returns the definition of the service `web`, which runs [`BUSY`] and has an SLO. `more` holds extra arguments.
 pub(crate) fn busy_service(environment: &TestEnvironment, more: &str) -> String {
     let program = environment.write("busy.py", BUSY);
     let errors = environment.write("errors", "0");
@@ -57,7 +57,7 @@ slo("checkout", service = "web", objective = 99, latency = "300ms", window = "1h
     )
 }
 
-/// Returns the indicators of a service; null while the cluster gives none.
+/// Returns the SLIs of a service; null until the cluster reports them.
 pub(crate) fn slos(environment: &TestEnvironment, service: &str) -> Value {
     let answer: Value = serde_json::from_str(&environment.run(["service", "slo", service, "--json"]).stdout).unwrap_or_default();
     answer["services"][0].clone()
@@ -74,7 +74,7 @@ impl Helper {
 
 impl Drop for Helper {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // It may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

@@ -88,7 +88,7 @@ fn prometheus_finds_everything_and_raises_the_alert() {
     let environment = &cluster.environment;
     let query = |text: &str| -> Vec<Value> {
         let url = format!("http://{address}/api/v1/query?query={}", percent_encode(&text));
-        // A request by HTTP/1.1 may be answered in chunks, which have the JSON on a line of their own.
+        // An HTTP/1.1 response may be chunked, with the JSON on its own line.
         let answer = get(&url)
             .unwrap_or_default()
             .split("\r\n")
@@ -127,7 +127,7 @@ fn prometheus_finds_everything_and_raises_the_alert() {
     environment.write("errors", "1");
     holds(r#"ALERTS{alertstate="firing", severity="page", service="web", slo="checkout"}"#);
 
-    // The relay of `icefield dashboard` is the way to the API without TLS.
+    // The proxy of `icefield dashboard` exposes the API without TLS.
     let mut relay = Helper::start(environment.command().arg("dashboard").stdout(Stdio::piped()).stderr(Stdio::null()));
     let mut printed = String::new();
     std::io::BufRead::read_line(&mut std::io::BufReader::new(relay.0.stdout.take().unwrap()), &mut printed).unwrap();

@@ -15,7 +15,7 @@ use crate::common::log_server::{LogServer, Mood};
 use crate::common::secure::{SecureCluster, wait_for};
 use crate::common::{DevCluster, TestEnvironment};
 
-/// Starts a mail server that accepts everything. Returns its address, and all that it is told.
+/// Starts an SMTP server that accepts everything. Returns its address and a transcript of its input.
 fn mail_server() -> (SocketAddr, Arc<Mutex<String>>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let told = Arc::new(Mutex::new(String::new()));
@@ -176,7 +176,7 @@ fn a_collector_gets_metrics_and_the_trace_of_an_apply_down_to_the_process() {
         wait_for(metric, || bodies("/v1/metrics").iter().any(has));
     }
 
-    // A server that does not lead passes the trace on.
+    // A follower propagates the trace context.
     let leader = cluster.status()["leader"].clone();
     let running = cluster.running();
     let follower = running["servers"].as_array().unwrap().iter().find(|server| server["name"] != leader).unwrap();

@@ -10,7 +10,7 @@ use crate::common::git::Pusher;
 use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment, WAIT_TIMEOUT, output, request, service};
 
-/// A `git daemon` that serves a person's repository.
+/// A `git daemon` that serves a user's repository.
 struct Forge {
     process: Child,
     url: String,
@@ -41,14 +41,14 @@ impl Drop for Forge {
     }
 }
 
-/// A followed branch with its webhook.
+/// A GitOps source with its webhook.
 struct GitOpsFixture<'a> {
     cluster: &'a DevCluster<'a>,
     hook: String,
 }
 
 impl<'a> GitOpsFixture<'a> {
-    /// Follows a branch so rarely that only the webhook starts rounds.
+    /// Adds a GitOps source with such a long poll interval that only the webhook triggers syncs.
     fn begin(cluster: &'a DevCluster<'a>, url: &str, more: &[&str]) -> Self {
         let said = cluster.environment.ok([&["gitops", url, "--interval", "1h"], more].concat());
         let path = said.split_whitespace().find(|word| word.starts_with("/hooks/")).unwrap();
@@ -59,7 +59,7 @@ impl<'a> GitOpsFixture<'a> {
         self.cluster.environment.json(["gitops", "--json"])["sources"][0]["report"].clone()
     }
 
-    /// Calls the webhook, expects that the round ends with `outcome`, and returns its details.
+    /// Calls the webhook, expects the sync to finish with `outcome`, and returns its details.
     #[track_caller]
     fn round(&self, outcome: &str) -> String {
         let before = self.report();

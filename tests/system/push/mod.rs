@@ -1,4 +1,4 @@
-//! Deploys by `git push`, and followed branches, with the real git, ssh and bubblewrap.
+//! Deploys by `git push` and GitOps, with the real git, ssh and bubblewrap.
 
 mod builds;
 mod deploys;
@@ -9,8 +9,8 @@ mod teams;
 
 use crate::common::assert_has;
 
-/// Returns a declaration with one service that prints `version`, and becomes healthy at once.
-/// It is replaced in place, so that its log is that of one replica.
+/// Returns a config with one service that prints `version` and is healthy immediately. It is replaced in place, so its log comes from one
+/// replica.
 fn declaring(version: &str) -> String {
     format!(
         "service(\"web\", run = exec([\"sh\", \"-c\", \"echo {version}; exec sleep 1000\"]), cpu = \"10m\", memory = \"16MiB\",\n    \
@@ -18,7 +18,7 @@ fn declaring(version: &str) -> String {
     )
 }
 
-/// Returns the address that a push has ended with.
+/// Returns the address at the end of a push's output.
 fn address(said: &str) -> String {
     let start = said.rfind("http://").unwrap_or_else(|| panic!("no address in {said}"));
     said[start..].split_whitespace().next().unwrap().to_owned()

@@ -39,7 +39,7 @@ fn endpoint(cluster: &mut SecureCluster, server: &str) -> [u16; 2] {
     [ssh, https].map(|address| address.rsplit_once(':').unwrap().1.parse().unwrap())
 }
 
-/// Creates a user with a key. Returns the person and the token.
+/// Creates a user with a key. Returns the user and their token.
 fn user(cluster: &SecureCluster, name: &str, rights: &[&str], port: u16) -> (Pusher, String) {
     let mut pusher = Pusher::new(&cluster.environment, name);
     pusher.port = port;
@@ -125,7 +125,7 @@ fn a_push_whose_endpoint_dies_is_rolled_back() {
     cluster.kill("git-s1");
     assert!(!push.wait().unwrap().success());
 
-    // The next push waits until the leader has gone back, and so its own way back leads to the good release.
+    // The next push waits until the leader has rolled back, so its own rollback target is the good release.
     endpoint(&mut cluster, "s1");
     assert_eq!(anna.branch("shop", "main"), Some(good));
     anna.commit(&[("icefield.star", &declaring("good")), ("README", "")]);

@@ -1,4 +1,4 @@
-//! Attempts to use up or block what others need.
+//! Attempts to exhaust or block shared resources.
 
 use std::process::Command;
 

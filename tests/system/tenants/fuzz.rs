@@ -1,4 +1,4 @@
-//! A structure-aware fuzzer: it mutates the JSON of a valid declaration, and applies it to a live server and agent as a tenant.
+//! A structure-aware fuzzer: it mutates the JSON of a valid spec, and applies it to a live server and agent as a tenant.
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -13,7 +13,7 @@ use super::{CANARY, Fleet};
 use crate::common::secure::wait_for;
 use crate::common::service;
 
-/// The declaration that is mutated. Its programs print whatever they can read.
+/// The config to mutate. Its services print whatever they can read.
 const SEED: &str = r#"
 shared = dict(stop_grace = "100ms", drain = "0s", volumes = {"data": "1MiB"}, update = rolling(healthy_for = "100ms"))
 READ = ["sh", "-c", "cat $$TARGET $$TARGET/* ./* /mnt/* $$VOLUME_DATA/*; echo > $$TARGET; exec sleep 9999"]
@@ -134,7 +134,7 @@ fn fuzz(seed: u64, mut continues: impl FnMut(usize) -> bool) {
     while continues(statuses.values().sum()) {
         let mut mutated = spec.clone();
         (0..=mutator.below(2)).for_each(|_| mutator.mutate(&mut mutated));
-        // Most mutations end at the parser, and a few of those are enough.
+        // The parser rejects most mutations, and a few of those are enough.
         if serde_json::from_value::<icefield_spec::Spec>(mutated.clone()).is_err() && mutator.below(20) > 0 {
             continue;
         }

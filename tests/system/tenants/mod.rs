@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use crate::common::secure::{SecureCluster, wait_for};
 use crate::common::{Outcome, assert_has, volume_data};
 
-/// A text that only `bank` and the operators may see.
+/// A string that only `bank` and the operators may see.
 const CANARY: &str = "classified";
 
 /// The functions that the teams' files use.
@@ -103,7 +103,7 @@ impl Fleet {
         assert_eq!(outcome.code, Some(0), "{outcome:#?}");
     }
 
-    /// Applies the declaration of `shop`, which may never become ready.
+    /// Applies the stack of `shop`, which may never become ready.
     #[track_caller]
     fn submit(&self, text: &str) {
         let outcome = self.try_apply("shop", text, "--no-wait");
@@ -117,7 +117,7 @@ impl Fleet {
         assert_has(&outcome.stderr, &[reason]);
     }
 
-    /// Runs a script beside the first replica of a service, and returns all its output.
+    /// Runs a script in the first replica of a service with `exec`, and returns all its output.
     fn exec(&self, team: &str, service: &str, script: &str) -> String {
         let outcome = self.run(team, &["exec", &format!("{team}/{service}/0"), "--", "sh", "-c", script]);
         outcome.stdout + &outcome.stderr
@@ -140,7 +140,7 @@ impl Fleet {
         curl
     }
 
-    /// Sends a request past the checks of the command line. Returns the status, which is 0 without a response, and the body.
+    /// Sends a request that bypasses the CLI's validation. Returns the status (0 without a response) and the body.
     fn request(&self, team: &str, path: &str, body: Option<&Value>) -> (u16, String) {
         let mut curl = self.curl(team, path);
         if let Some(body) = body {

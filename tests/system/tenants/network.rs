@@ -40,7 +40,7 @@ fn a_container_cannot_claim_the_address_of_its_node() {
     );
     let run = format!(r#"container(archive("image.tar"), ["busybox", "unshare", "-Urn", "sh", "-c", "{script}"])"#);
     fleet.apply("shop", &format!(r#"service("a", run = {run}, ports = {{"p": 8300}}, stop_grace = "1s")"#));
-    // A change of the plan makes the agent look at all containers again.
+    // A change of the node config makes the agent inspect all containers again.
     fleet.apply("bank", r#"program("db", ports = {"p": 8200})"#);
     TcpStream::connect((Fleet::node(), 22)).unwrap();
     assert_has(&fleet.ok("shop", &["logs", "a"]), &["claimed"]);

@@ -1,4 +1,4 @@
-//! Attempts to read what belongs to others.
+//! Attempts to read other tenants' data.
 
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
@@ -75,7 +75,7 @@ fn the_hash_of_anothers_image_is_not_enough_to_run_it() {
     let unit = fleet.spec("bank")["services"]["bank/db"]["unit"].take();
     let (status, body) = fleet.apply_unit(unit.clone());
     assert!(status == 403 && body.contains("you have not uploaded"), "{status}: {body}");
-    // Whoever has the same files may send them.
+    // A tenant that has the same files may upload them.
     fleet.apply("shop", r#"boxed("web", replicas = 0)"#);
     assert_eq!(fleet.apply_unit(unit).0, 200);
 }

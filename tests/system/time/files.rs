@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::common::{TestEnvironment, example, output};
 
-/// Writes the press, and a node with every kind of receiver and of serving.
+/// Writes the press example, and a node with every kind of receiver and time server.
 fn declare(environment: &TestEnvironment) -> String {
     let roof = r#"
 base("antenna", unmanaged = True, time = gps("/dev/ttyS0", pps = "/dev/pps0", servers = ["10.0.0.9"], serve_ntp = ["10.0.0.0/8"], serve_ptp = ptp("eth0")))

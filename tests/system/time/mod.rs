@@ -28,7 +28,7 @@ fn until_listed(environment: &TestEnvironment, node: &str, parts: &[&str]) {
     });
 }
 
-/// Returns a server that is right, and admits to an error of 60 ms. Busy CPUs do not change the grade of such a clock.
+/// Returns an accurate time server that advertises an error of 60 ms. CPU load does not change the grade of such a clock.
 fn rough_server() -> (TimeServer, ServerFaults) {
     let faults = ServerFaults { dispersion: 0.06, ..ServerFaults::default() };
     (TimeServer::start(faults), faults)
@@ -42,7 +42,7 @@ node("n2", base = "timed", cpu = 2, memory = "1GiB")
 telemetry(interval = "1s")
 "#;
 
-/// Lets a node join whose agent asks the chrony at `address`.
+/// Joins a node whose agent queries the chrony at `address`.
 fn join(cluster: &mut SecureCluster, node: &str, address: std::net::SocketAddr) {
     let token = cluster.token(&["auth", "join-token", "create", "--node", node]);
     let segment = cluster.environment.path(node);
