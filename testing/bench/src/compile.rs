@@ -44,7 +44,7 @@ pub(crate) fn measure(common: &Common, runs: usize) -> Result<Compile, Failure> 
     let before = read(&out)?;
     let changed = text.replace("\"standard\"", "\"changed\" if number == 7 else \"standard\"");
     if changed == text {
-        return Err("examples/fleet has no place to change service 7 at".into());
+        return Err("cannot find the setting to change for service 7 in examples/fleet".into());
     }
     fs::write(&source, changed)?;
     let changed_ms = compile(&binary, &source, &out)?.as_secs_f64() * 1e3;

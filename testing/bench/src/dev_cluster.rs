@@ -107,7 +107,7 @@ impl DevCluster {
                 return Ok(status);
             }
         }
-        Err("the cluster did not come to the expected state within a minute".into())
+        Err("timed out after a minute waiting for the expected cluster state".into())
     }
 }
 
@@ -120,7 +120,7 @@ impl Drop for DevCluster {
 
 /// Kills a process with SIGKILL, so that it ends as in a power cut.
 pub(crate) fn kill(pid: u32) -> Result<(), Failure> {
-    let pid = Pid::from_raw(pid.cast_signed()).ok_or("no process has the number 0")?;
+    let pid = Pid::from_raw(pid.cast_signed()).ok_or("invalid PID 0")?;
     Ok(kill_process(pid, Signal::KILL)?)
 }
 
@@ -132,9 +132,9 @@ pub(crate) fn all_healthy(status: &Status) -> bool {
 /// Returns the path of the binary to measure.
 pub(crate) fn binary(common: &Common) -> Result<PathBuf, Failure> {
     let beside = || Some(std::env::current_exe().ok()?.parent()?.join("icefield"));
-    let binary = common.icefield.clone().or_else(beside).ok_or("where is the icefield binary? --icefield PATH")?;
+    let binary = common.icefield.clone().or_else(beside).ok_or("icefield binary not found; pass --icefield PATH")?;
     if Path::exists(&binary) {
         return Ok(binary);
     }
-    Err(format!("{} is not there; `cargo build --release` makes it", binary.display()).into())
+    Err(format!("{} not found; build it with `cargo build --release`", binary.display()).into())
 }

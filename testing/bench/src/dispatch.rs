@@ -59,7 +59,7 @@ pub(crate) fn run(bench: &Bench) -> Result<(), Failure> {
             Benchmark::ActivationKill { kills, seed } => {
                 let kills = activation::measure(*kills, *seed)?;
                 print(common, &kills)?;
-                if kills.broken.is_empty() { Ok(()) } else { Err("activations went wrong: see `broken`".into()) }
+                if kills.broken.is_empty() { Ok(()) } else { Err("activations failed: see `broken`".into()) }
             }
             Benchmark::ActivationWorker(worker) => activation::work(worker).await,
             Benchmark::CacheNarinfo(arguments) => print(common, &cache::measure_narinfos(common, arguments)?),
@@ -76,7 +76,7 @@ pub(crate) fn run(bench: &Bench) -> Result<(), Failure> {
             // Its client blocks, which a thread of the runtime may not.
             Benchmark::KubernetesScheduler(arguments) => {
                 let measure = || kubernetes_scheduler::measure(common, arguments).map_err(|failure| failure.to_string());
-                print(common, &std::thread::scope(|scope| scope.spawn(measure).join()).map_err(|_| "it has panicked")??)
+                print(common, &std::thread::scope(|scope| scope.spawn(measure).join()).map_err(|_| "the benchmark thread panicked")??)
             }
             Benchmark::Push(arguments) => print(common, &push::measure(common, arguments).await?),
             Benchmark::Traffic(arguments) => print(common, &traffic::measure(common, arguments).await?),

@@ -120,7 +120,7 @@ fn load(length: Duration) -> Result<DnsLoad, Failure> {
             Ok(length) => {
                 let message = Message::from_octets(&answer[..length]).map_err(|_| "an answer is too short")?;
                 if message.header_counts().ancount() != u16::try_from(REPLICAS)? {
-                    return Err("an answer has not as many records as there are replicas".into());
+                    return Err("the number of answer records differs from the number of replicas".into());
                 }
                 answers += 1;
                 in_flight -= 1;
@@ -176,7 +176,7 @@ async fn change(common: &Common, runs: usize) -> Result<Change, Failure> {
     let cluster = DevCluster::start(common, "hello")?;
     let running = cluster.processes()?;
     let dns = running["nodes"].as_array().and_then(|nodes| nodes.last()).and_then(|node| node["dns"].as_str());
-    let dns: SocketAddr = dns.ok_or("the dev cluster does not say where DNS is answered")?.parse()?;
+    let dns: SocketAddr = dns.ok_or("the dev cluster reports no DNS address")?.parse()?;
     let mut times = Vec::new();
     for run in 0..runs {
         let status = cluster.until(all_healthy).await?;
@@ -201,8 +201,7 @@ async fn change(common: &Common, runs: usize) -> Result<Change, Failure> {
         // A replica that ends twice within two seconds is restarted with a backoff, which this figure does not measure.
         tokio::time::sleep(Duration::from_millis(700)).await;
     }
-    let measures = "a replica is killed, and returns: the leader's list of endpoints has changed until a node's DNS \
-                    answers so";
+    let measures = "propagation of an endpoint change from the leader to a node's DNS, when a replica is killed and restarts";
     Ok(Change { measures, times: TimeStatistics::new(Duration::from_millis(100), times) })
 }
 

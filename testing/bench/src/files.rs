@@ -76,8 +76,7 @@ pub(crate) async fn measure(common: &Common, nodes: usize, mib: usize, directory
     let times = sent_bytes as f64 / package_bytes as f64;
     Ok(PackageDistribution {
         name: "files",
-        measures: "all that the servers send to the agents until every node runs a program that comes with its own files; each \
-                   node is an agent in a process of its own",
+        measures: "bytes sent by the servers until every node runs a package; each node is a separate agent process",
         nodes,
         package_bytes,
         sent_bytes,
@@ -91,7 +90,7 @@ pub(crate) async fn measure(common: &Common, nodes: usize, mib: usize, directory
 
 /// Sends the package to the servers, and returns its size in bytes.
 async fn send(servers: &ServerGroup, packages: &Packages, path: &StorePath) -> Result<u64, Failure> {
-    let (file, size) = packages.open_nar(path)?.ok_or("the package is not there")?;
+    let (file, size) = packages.open_nar(path)?.ok_or("package not found")?;
     let mut at = 0;
     loop {
         let mut part = vec![0; usize::try_from(size - at)?.min(FilePart::MAX_BYTES)];
@@ -148,5 +147,5 @@ async fn until(servers: &ServerGroup, condition: impl Fn(&Status) -> bool) -> Re
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    Err("the nodes do not run the program in time".into())
+    Err("timed out waiting for the nodes to run the package".into())
 }

@@ -24,7 +24,7 @@ pub(crate) struct LeaderKill {
 /// Measures the time from the leader's death to the next committed write.
 pub(crate) async fn measure(common: &Common, runs: usize) -> Result<LeaderKill, Failure> {
     let cluster = DevCluster::start(common, "hello")?;
-    let spec = cluster.client.spec().await?.ok_or("no spec is in force")?;
+    let spec = cluster.client.spec().await?.ok_or("no spec is applied")?;
     let mut writer = LabelWriter { client: cluster.client.clone(), spec, number: 0 };
     let mut times = Vec::new();
     let mut acknowledged_writes = 0;
@@ -37,7 +37,7 @@ pub(crate) async fn measure(common: &Common, runs: usize) -> Result<LeaderKill, 
             acknowledged.insert(writer.write().await?);
         }
         let processes = cluster.processes()?;
-        let servers = processes["servers"].as_array().ok_or("no servers run")?;
+        let servers = processes["servers"].as_array().ok_or("no servers are running")?;
         let pid = servers.iter().find(|server| server["name"] == *leader).and_then(|server| server["pid"].as_u64());
         let began = Instant::now();
         kill(u32::try_from(pid.ok_or("the leader has no process")?)?)?;
@@ -49,7 +49,7 @@ pub(crate) async fn measure(common: &Common, runs: usize) -> Result<LeaderKill, 
         lost_writes += acknowledged.difference(&history).count();
         all_servers_run(&cluster).await?;
     }
-    let measures = "kill -9 of the leading server until the next write is acknowledged";
+    let measures = "kill -9 of the leader until the next write is acknowledged";
     let times = Times::new("leader-kill", measures, Duration::from_secs(1), times);
     Ok(LeaderKill { times, acknowledged_writes, lost_writes })
 }
@@ -59,7 +59,7 @@ async fn all_servers_run(cluster: &DevCluster) -> Result<(), Failure> {
     let began = Instant::now();
     while began.elapsed() < Duration::from_secs(30) {
         let processes = cluster.processes()?;
-        let servers = processes["servers"].as_array().ok_or("no servers run")?;
+        let servers = processes["servers"].as_array().ok_or("no servers are running")?;
         if servers.iter().all(|server| server["pid"].is_u64()) {
             // The restarted server needs a moment to catch up with the log.
             tokio::time::sleep(Duration::from_millis(500)).await;
@@ -67,7 +67,7 @@ async fn all_servers_run(cluster: &DevCluster) -> Result<(), Failure> {
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
-    Err("the killed server was not started anew".into())
+    Err("the killed server was not restarted".into())
 }
 
 /// Commits writes one after the other. Each changes a label of the nodes, which restarts no replica.

@@ -162,7 +162,7 @@ fn peaks(cluster: &DevCluster) -> Result<(f64, f64), Failure> {
 fn peak_mib(process: &Path) -> Result<f64, Failure> {
     let status = fs::read_to_string(process.join("status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB"));
-    Ok(line.ok_or("a process does not say how much memory it has had")?.parse::<f64>()? / 1024.0)
+    Ok(line.ok_or("cannot read the peak memory of a process")?.parse::<f64>()? / 1024.0)
 }
 
 /// Writes numbered lines at a given rate, and then the time that it took. If the pipe is full, it waits.

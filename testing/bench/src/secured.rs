@@ -116,7 +116,7 @@ impl SecureCluster {
     pub(crate) fn write(&self, name: &str, text: &str) -> Result<String, Failure> {
         let path = self.home.path().join(name);
         std::fs::write(&path, text)?;
-        Ok(path.to_str().ok_or("the temporary directory has a strange name")?.to_owned())
+        Ok(path.to_str().ok_or("the path of the temporary directory is not UTF-8")?.to_owned())
     }
 
     pub(crate) fn ended(&mut self) -> bool {

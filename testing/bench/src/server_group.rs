@@ -80,7 +80,7 @@ impl ServerGroup {
     pub(crate) async fn leader(&self) -> Result<String, Failure> {
         let status = self.client.status(None, Duration::ZERO).await?;
         let leads = |server: &&icefield_api::ServerStatus| server.leader;
-        let leader = status.servers.iter().find(leads).ok_or("no server leads")?;
+        let leader = status.servers.iter().find(leads).ok_or("no leader was elected")?;
         Ok(leader.api.trim_start_matches("http://").to_owned())
     }
 
@@ -128,5 +128,5 @@ pub(crate) fn resident_kib(pid: u32) -> Result<u64, Failure> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
     let number = line.and_then(|line| line.trim().strip_suffix(" kB")?.trim().parse().ok());
-    number.ok_or_else(|| format!("/proc/{pid}/status does not say what memory it takes").into())
+    number.ok_or_else(|| format!("cannot read the resident memory from /proc/{pid}/status").into())
 }

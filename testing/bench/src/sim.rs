@@ -58,7 +58,7 @@ pub(crate) fn measure(sim: &Sim) -> Result<SimResults, Failure> {
         let first = from.saturating_add(all.seeds);
         let batch = Tally::of(first..first.saturating_add(BATCH.min(seeds - all.seeds)), Setup::default(), threads);
         if batch.seeds == 0 {
-            return Err("there are no seeds beyond the largest number".into());
+            return Err("the seed range overflows".into());
         }
         for outcome in &batch.failures {
             writeln!(std::io::stderr(), "{outcome}\n")?;

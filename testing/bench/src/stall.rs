@@ -42,7 +42,7 @@ pub(crate) async fn measure(common: &Common, runs: usize, seed: u64) -> Result<S
     let mut random = Random::new(seed);
     let mut stall = Stall {
         name: "stall",
-        measures: "SIGSTOP of agents and servers, any of them together, each for up to a second; nodes that counted as lost",
+        measures: "nodes falsely declared lost while random sets of agents and servers are paused by SIGSTOP for up to a second",
         runs,
         seed,
         stopped_agents: 0,

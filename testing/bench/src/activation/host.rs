@@ -21,7 +21,7 @@ impl Host {
         let root = tempfile::tempdir()?;
         let laid_out = Command::new("sh").args(["-c", SCRIPT, "host.sh"]).arg(root.path()).args(systems).output()?;
         if !laid_out.status.success() {
-            return Err(format!("no host: {}", String::from_utf8_lossy(&laid_out.stderr)).into());
+            return Err(format!("cannot create the host: {}", String::from_utf8_lossy(&laid_out.stderr)).into());
         }
         let printed = String::from_utf8(laid_out.stdout)?;
         let pairs = printed.lines().filter_map(|line| line.split_once('='));
@@ -88,7 +88,7 @@ impl Host {
         self.end_commands();
         fs::remove_file(self.path("agent.pid"))?;
         let status = Command::new(self.path("bin/reboot")).envs(&self.environment).status()?;
-        if status.success() { Ok(()) } else { Err("the machine does not start again".into()) }
+        if status.success() { Ok(()) } else { Err("the machine failed to reboot".into()) }
     }
 
     /// Kills the processes that an agent started and that outlived it.

@@ -50,7 +50,7 @@ pub(crate) fn measure(kills: usize, seed: u64) -> Result<Kills, Failure> {
     let began = Instant::now();
     let mut report = Kills {
         name: "activation-kill",
-        measures: "SIGKILL of the agent, and power cuts, at every step of an activation: always the old or the new system, whole",
+        measures: "atomicity of an activation under SIGKILL of the agent and power cuts at every step",
         kills: 0,
         power_cuts: 0,
         by_step: BTreeMap::new(),
@@ -97,7 +97,7 @@ impl Attempt<'_> {
             let ended = loop {
                 if began.elapsed() > WAIT_TIMEOUT {
                     agent.kill()?;
-                    return Err(format!("an attempt has no end; it is at {:?}", self.step()).into());
+                    return Err(format!("an attempt timed out at step {:?}", self.step()).into());
                 }
                 if agent.try_wait()?.is_some() {
                     break true;

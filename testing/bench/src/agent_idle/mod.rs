@@ -66,7 +66,7 @@ pub(crate) async fn measure(common: &Common, seconds: u64, serf: bool) -> Result
     cluster.until(all_healthy).await?;
     let processes = cluster.processes()?;
     let agent = |node: &str| -> Result<u64, Failure> {
-        let agents = processes["nodes"].as_array().ok_or("no agents run")?;
+        let agents = processes["nodes"].as_array().ok_or("no agents are running")?;
         let pid = agents.iter().find(|one| one["name"] == node).and_then(|one| one["pid"].as_u64());
         Ok(pid.ok_or("an agent has no process")?)
     };
@@ -88,7 +88,7 @@ pub(crate) async fn measure(common: &Common, seconds: u64, serf: bool) -> Result
     let probing = used[1];
     Ok(AgentIdle {
         name: "agent-idle",
-        measures: "agents to which nothing happens",
+        measures: "resource usage of idle agents",
         seconds,
         idle,
         probing,

@@ -23,13 +23,13 @@ impl SerfGroup {
             // Retries, because the first agent may not listen yet.
             command.args(["-retry-join", &own[0], "-retry-interval", "1s"]);
             let spawned = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-            let missing = |error| format!("serf cannot be started ({error}); Debian has it as serf");
+            let missing = |error| format!("cannot start serf: {error}; install the Debian package serf");
             group.members.push(spawned.map_err(missing)?);
         }
         let began = Instant::now();
         while members(&rpc[0])? < Self::SIZE {
             if began.elapsed() > Duration::from_secs(30) {
-                return Err("serf's agents do not find each other".into());
+                return Err("the serf agents did not form a cluster".into());
             }
             tokio::time::sleep(Duration::from_millis(100)).await;
         }

@@ -74,7 +74,7 @@ fn process_time(pid: u64) -> Result<u64, Failure> {
     // SAFETY: each call only writes to the variable that it is given.
     if unsafe { libc::clock_getcpuclockid(pid, &raw mut clock) != 0 || libc::clock_gettime(clock, &raw mut time) != 0 }
     {
-        return Err(format!("the process {pid} has ended").into());
+        return Err(format!("process {pid} has exited").into());
     }
     Ok(u64::try_from(time.tv_sec)? * 1_000_000_000 + u64::try_from(time.tv_nsec)?)
 }

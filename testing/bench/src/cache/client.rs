@@ -48,7 +48,7 @@ impl Client {
                     return Err(io::Error::other(format!("{path}: {}", text.lines().next().unwrap_or_default())));
                 }
                 let length = text.lines().find_map(|line| line.strip_prefix("content-length:")?.trim().parse().ok());
-                break (read - head - 4, length.ok_or_else(|| io::Error::other("an answer without a length"))?);
+                break (read - head - 4, length.ok_or_else(|| io::Error::other("response has no Content-Length"))?);
             }
         };
         let mut left = length - body as u64;

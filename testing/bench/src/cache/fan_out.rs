@@ -99,8 +99,7 @@ pub(crate) async fn measure(nodes: usize, mib: usize, directory: &Path) -> Resul
     let times = origin_sent_bytes as f64 / file_bytes as f64;
     Ok(FanOut {
         name: "fan-out",
-        measures: "all that the origin sends until every node has the closure, verified and on its disk; the nodes' caches \
-                   are parts of one process",
+        measures: "bytes sent by the origin until every node has verified and stored the closure; the nodes' caches share one process",
         nodes,
         paths: PATHS,
         nar_bytes,

@@ -20,11 +20,11 @@ impl ServerProcess {
         command.args(["cache", "serve", "--listen", "127.0.0.1:0"]).args(arguments).stdout(Stdio::piped());
         let mut child = command.stdin(Stdio::null()).spawn()?;
         let mut line = String::new();
-        let out = child.stdout.take().ok_or("it has no output")?;
+        let out = child.stdout.take().ok_or("the server has no stdout")?;
         BufReader::new(out).read_line(&mut line)?;
         let address = line.trim().rsplit_once("http://").map(|(_, address)| address.to_owned());
         let mut process = Self { child, address: String::new() };
-        process.address = address.ok_or("icefield does not say where it serves")?;
+        process.address = address.ok_or("icefield did not print its listen address")?;
         Ok(process)
     }
 
@@ -37,7 +37,7 @@ impl ServerProcess {
         let began = Instant::now();
         while TcpStream::connect(&process.address).is_err() {
             if began.elapsed() > Duration::from_secs(10) {
-                return Err("a server does not start".into());
+                return Err("a server failed to start".into());
             }
             std::thread::sleep(Duration::from_millis(20));
         }
@@ -49,7 +49,7 @@ impl ServerProcess {
         let status = fs::read_to_string(format!("/proc/{}/status", self.child.id()))?;
         let peak =
             status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.trim().strip_suffix(" kB")?.parse().ok());
-        let peak: f64 = peak.ok_or("it does not say how much memory it has had")?;
+        let peak: f64 = peak.ok_or("cannot read the server's peak memory")?;
         Ok(peak / 1024.0)
     }
 }

@@ -60,14 +60,14 @@ struct ConnectionCount {
 /// Measures the number of narinfos served per second.
 pub(crate) fn measure_narinfos(common: &Common, arguments: &ServeArguments) -> Result<Served, Failure> {
     let servers = ServerPair::make(common, arguments)?;
-    let measures = "narinfos a second that clients get, one after the other on each connection, signed";
+    let measures = "signed narinfos served per second, sequentially on each connection";
     servers.measure("cache-narinfo", measures, arguments, |_| 1.0, false)
 }
 
 /// Measures the number of bytes of NARs served per second.
 pub(crate) fn measure_nars(common: &Common, arguments: &ServeArguments) -> Result<Served, Failure> {
     let servers = ServerPair::make(common, arguments)?;
-    let measures = "bytes of NARs of 16 MiB a second that clients get, one after the other on each connection";
+    let measures = "bytes of 16 MiB NARs served per second, sequentially on each connection";
     servers.measure("cache-nar", measures, arguments, |bytes| bytes as f64, true)
 }
 
@@ -97,7 +97,7 @@ impl ServerPair {
         let root = at("root");
         let mut add = Command::new("nix-store");
         add.env("NIX_CONFIG", "substituters =\nbuild-users-group =").env("NIX_REMOTE", &root).arg("--add").args(&files);
-        let added = add.output().map_err(|error| format!("nix-store cannot be started: {error}"))?;
+        let added = add.output().map_err(|error| format!("cannot start nix-store: {error}"))?;
         if !added.status.success() {
             return Err(String::from_utf8_lossy(&added.stderr).into());
         }
@@ -123,7 +123,7 @@ impl ServerPair {
                 push.args(["cache", "push", "--to", &directory, "--key", &key, "--store-root", &root])
                     .args(paths.lines());
                 if !push.output()?.status.success() {
-                    return Err("the directory cannot be filled".into());
+                    return Err("cannot populate the cache directory".into());
                 }
                 (ServerProcess::icefield(common, &["--dir", &directory])?, nginx(home.path(), &directory)?, "nginx")
             }

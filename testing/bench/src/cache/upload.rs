@@ -72,7 +72,7 @@ pub(crate) fn measure(common: &Common, directory: &Path) -> Result<Upload, Failu
     let nar_bytes_per_second = nar_bytes as f64 / seconds;
     Ok(Upload {
         name: "cache-upload",
-        measures: "NARs, compressed by Zstandard to half, and their narinfos, each verified and made visible by itself",
+        measures: "upload of NARs (zstd, 2:1) and their narinfos, each verified and published individually",
         paths: PATHS,
         nar_bytes,
         file_bytes,

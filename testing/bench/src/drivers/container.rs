@@ -143,7 +143,7 @@ fn time_exit(replica: &ReplicaFiles) -> Result<Duration, Failure> {
     let killed = now();
     kill(pid)?;
     // The next run deletes the record of the end. If that comes first, its decision is an upper bound.
-    let known = wait_for("the container's end", Duration::from_millis(1), || replica.ended().or_else(next_run))?;
+    let known = wait_for("the container to exit", Duration::from_millis(1), || replica.ended().or_else(next_run))?;
     wait_for("the next container", Duration::from_millis(20), || {
         let run = next_run()?;
         replica.is_running().then_some(run)

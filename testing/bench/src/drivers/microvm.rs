@@ -150,7 +150,7 @@ impl Wrapper {
         let mut until_ready = Vec::new();
         for _ in 0..runs {
             let (decided, ready) = replica.restart(self.latest()?.0)?;
-            until_executed.push(self.latest()?.1.checked_sub(decided).ok_or("QEMU's start was not noted")?);
+            until_executed.push(self.latest()?.1.checked_sub(decided).ok_or("QEMU's start was not recorded")?);
             until_ready.push(ready - decided);
         }
         Ok((median_ms(until_executed), median_ms(until_ready)))

@@ -151,7 +151,7 @@ pub(super) fn wait_for<T>(event: &str, interval: Duration, mut find: impl FnMut(
         }
         sleep(interval);
     }
-    Err(format!("waited {WAIT_TIMEOUT:?} in vain for {event}").into())
+    Err(format!("timed out after {WAIT_TIMEOUT:?} waiting for {event}").into())
 }
 
 /// Returns the nearest-rank median in milliseconds, or NaN if there are no times.

@@ -54,7 +54,7 @@ impl Fleet {
             let token = fleet.ok(&["auth", "join-token", "create", "--as-server"])?;
             let server = format!("server --name {name} --listen ADDRESS:7700 --join {url}");
             fleet.add(name, &server, &["--token", token.trim()])?;
-            fleet.until("the server to vote", |fleet| {
+            fleet.until("the server to become a voter", |fleet| {
                 let Servers { servers, .. } =
                     fleet.read(&["cluster", "member", "list", "--json"]).map_err(|error| error.to_string())?;
                 let votes = servers.iter().any(|server| server.name == name && server.voter && server.reachable);

@@ -87,7 +87,7 @@ pub(crate) async fn measure(common: &Common, arguments: &MachinesArguments) -> R
             }
             after = events.last().map(|event| event.number).or(after);
             if began.elapsed() > Duration::from_secs(60) {
-                return Err(format!("{name} does not join").into());
+                return Err(format!("{name} did not join").into());
             }
         }
         let nodes = client.status(None, Duration::ZERO).await?.nodes;

@@ -137,7 +137,7 @@ async fn boot(address: &str, id: &str) -> std::io::Result<()> {
         let mut connection = Connection::open(address.to_owned()).await?;
         let status = connection.ask("GET", &format!("/{id}/{file}"), "connection: close\r\n", b"").await?.status;
         if status != 200 {
-            return Err(std::io::Error::other(format!("{file} is answered with {status}")));
+            return Err(std::io::Error::other(format!("request for {file} returned {status}")));
         }
     }
     Ok(())

@@ -148,7 +148,7 @@ fn bombs(user: &GitUser, address: &str, runs: usize) -> Result<(usize, TimeStati
             let mut piece = [0; 4_096];
             while !text.ends_with("\n0000") {
                 match output.read(&mut piece)? {
-                    0 => return Err(format!("the endpoint has ended with {text:?}").into()),
+                    0 => return Err(format!("the endpoint closed the connection after {text:?}").into()),
                     read => text += &String::from_utf8_lossy(&piece[..read]),
                 }
             }
@@ -186,7 +186,7 @@ async fn concurrent(cluster: &SecureCluster, users: &[GitUser], endpoint: &str) 
         threads
             .collect::<Vec<_>>()
             .into_iter()
-            .map(|thread| thread.join().unwrap_or_else(|_| Err("it has panicked".into())))
+            .map(|thread| thread.join().unwrap_or_else(|_| Err("a push thread panicked".into())))
             .collect()
     });
     let seconds = start.elapsed().as_secs_f64();

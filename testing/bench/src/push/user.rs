@@ -42,7 +42,7 @@ impl GitUser {
             .current_dir(&self.directory);
         command.env("GIT_CONFIG_GLOBAL", "/dev/null").env("GIT_SSH_COMMAND", self.ssh());
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
-        child.stdin.take().ok_or("git has no input")?.write_all(input)?;
+        child.stdin.take().ok_or("git has no stdin")?.write_all(input)?;
         let output = child.wait_with_output()?;
         match output.status.success() {
             true => Ok(output.stdout),

@@ -97,7 +97,7 @@ fn run_peers<T: DeserializeOwned>(python: &Path, question: &serde_json::Value) -
     let mut command = Command::new(python);
     let mut peer =
         command.args(["-c", include_str!("peers.py")]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-    peer.stdin.take().ok_or("Python has no input")?.write_all(&serde_json::to_vec(question)?)?;
+    peer.stdin.take().ok_or("Python has no stdin")?.write_all(&serde_json::to_vec(question)?)?;
     let answer = peer.wait_with_output()?;
     if !answer.status.success() {
         return Err("the peers have failed; --python must have qulacs and qiskit-aer".into());

@@ -45,7 +45,7 @@ impl EtcdGroup {
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
-        Err("no member of etcd leads".into())
+        Err("etcd has no leader".into())
     }
 }
 
@@ -70,7 +70,7 @@ fn member(at: usize, client: &str, peer: &str, cluster: &str, home: &Path) -> Re
     }
     command.args(["--initial-cluster", cluster, "--initial-cluster-state", "new"]);
     let spawned = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-    spawned.map_err(|error| format!("etcd cannot be started ({error}); Debian has it as etcd-server").into())
+    spawned.map_err(|error| format!("cannot start etcd: {error}; install the Debian package etcd-server").into())
 }
 
 /// Asks a member for its status, by etcd's JSON gateway.

@@ -66,7 +66,7 @@ pub(crate) async fn measure(
     let goal = if clients > 1 { 1.5 } else { 1.0 };
     Ok(RaftWrites {
         name: "raft-writes",
-        measures: "committed writes of 256 bytes on three members with fsync, one under way for each client",
+        measures: "committed writes of 256 bytes on three members with fsync, one in flight per client",
         clients,
         rounds,
         seconds_each: each.as_secs_f64(),

@@ -15,7 +15,7 @@ const DAY: u32 = 120;
 /// The requests a second that one of its replicas can answer.
 const CAPACITY: f32 = 10.0;
 /// The services, each with the title of its chart.
-const SERVICES: [(&str, &str); 2] = [("plain", "The plain rule"), ("web", "auto(), after two days")];
+const SERVICES: [(&str, &str); 2] = [("plain", "Reactive autoscaling"), ("web", "auto(), after two days")];
 
 /// The last day of one service.
 #[derive(Debug, Serialize)]

@@ -51,7 +51,7 @@ pub(crate) async fn measure(common: &Common, replicas: u32, nodes: u32) -> Resul
     let above_percent = (took / declared - 1.0) * 100.0;
     Ok(Rollout {
         name: "rollout",
-        measures: "a rolling update, from the apply to its end, beside the waits that it consists of",
+        measures: "duration of a rolling update, compared with the sum of its configured waits",
         replicas,
         nodes,
         at_once,
@@ -79,7 +79,7 @@ async fn done(client: &Client, spec: Spec) -> Result<RolloutEntry, Failure> {
             _ => return Err(format!("the rollout is {:?}: {}", newest.state, newest.message).into()),
         }
     }
-    Err("the rollout found no end".into())
+    Err("the rollout timed out".into())
 }
 
 fn declare(version: &str, replicas: u32, nodes: u32, at_once: u32) -> Result<Spec, Failure> {

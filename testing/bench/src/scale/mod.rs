@@ -185,7 +185,7 @@ impl ScaleRun {
             if is_done(&counts) {
                 break counts;
             } else if began.elapsed() > WAIT_TIMEOUT {
-                return Err(format!("{name} takes too long: {counts:?}").into());
+                return Err(format!("{name} timed out: {counts:?}").into());
             } else if shown.elapsed() > SETTLE_TIME * 2 {
                 shown = Instant::now();
                 progress(&(name, counts));

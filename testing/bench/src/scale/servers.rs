@@ -86,14 +86,14 @@ impl SecureGroup {
     pub(super) async fn leader(&self) -> Result<(usize, u64), Failure> {
         let client = self.client.clone().retry_for(super::WAIT_TIMEOUT);
         let leader =
-            client.members().await?.servers.into_iter().find(|server| server.leader).ok_or("no server leads")?;
+            client.members().await?.servers.into_iter().find(|server| server.leader).ok_or("no leader was elected")?;
         let at =
-            self.addresses.iter().position(|address| leader.api.ends_with(address)).ok_or("an unknown server leads")?;
+            self.addresses.iter().position(|address| leader.api.ends_with(address)).ok_or("the leader is an unknown server")?;
         // The metrics of a follower are short.
         let text = client.starting_with(at + 1).metrics(MetricsOf::Server).await?;
         let text = String::from_utf8_lossy(&text);
         let term =
             text.lines().find(|line| line.starts_with("icefield_raft_term")).and_then(|line| line.rsplit(' ').next());
-        Ok((at, term.ok_or("the server does not say its term")?.parse::<f64>()? as u64))
+        Ok((at, term.ok_or("the server reports no Raft term")?.parse::<f64>()? as u64))
     }
 }

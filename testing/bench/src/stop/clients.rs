@@ -85,7 +85,7 @@ fn request(replica: SocketAddr) -> Result<(), Failure> {
     stream.write_all(b"GET / HTTP/1.1\r\nHost: web\r\n\r\n")?;
     let mut answer = String::new();
     stream.read_to_string(&mut answer)?;
-    if answer.ends_with("ok\n") { Ok(()) } else { Err("the answer is incomplete".into()) }
+    if answer.ends_with("ok\n") { Ok(()) } else { Err("incomplete response".into()) }
 }
 
 /// Asks for the addresses and ports of all healthy replicas. The response is too long for UDP.

@@ -61,7 +61,7 @@ pub(crate) async fn measure(common: &Common, replicas: u32) -> Result<Stop, Fail
     let cluster = DevCluster::of(common, &path)?;
     cluster.until(all_healthy).await?;
     let dns = cluster.processes()?["nodes"][0]["dns"].as_str().map(str::parse::<SocketAddr>);
-    let clients = clients::start(dns.ok_or("the dev cluster does not say where DNS is answered")??);
+    let clients = clients::start(dns.ok_or("the dev cluster reports no DNS address")??);
     fs::write(&path, declare("v2", replicas)?)?;
     let began = Instant::now();
     cluster.run(&["apply".as_ref(), path.as_os_str(), "--yes".as_ref()])?;
@@ -70,7 +70,7 @@ pub(crate) async fn measure(common: &Common, replicas: u32) -> Result<Stop, Fail
     let clients::Requests { sent, dropped, first } = clients.stop()?;
     Ok(Stop {
         name: "stop",
-        measures: "requests without an answer while a rollout replaces all replicas, each behind a shell",
+        measures: "requests dropped while a rollout replaces all replicas, each wrapped in a shell",
         replicas,
         took_s: took.as_secs_f64(),
         requests: sent,

@@ -43,7 +43,7 @@ fn scenarios() -> [ClockScenario; 5] {
         scenario("the clock is 250 ms behind", 0.25, vec![good]),
         // The estimate is then 0, so only the delay and the dispersion cover the error.
         scenario("a delay of 20 ms in one direction hides an offset", 0.01, vec![server(0.0, 0.0, [0.0, 0.02])]),
-        scenario("the server is wrong by the 5 ms that it admits to", -0.005, vec![server(0.005, 0.005, [0.0; 2])]),
+        scenario("the server is off by its advertised error of 5 ms", -0.005, vec![server(0.005, 0.005, [0.0; 2])]),
         scenario(
             "one of three servers lies by 1 s",
             -0.002,
@@ -51,7 +51,7 @@ fn scenarios() -> [ClockScenario; 5] {
         ),
         ClockScenario {
             holdover_ppm: 4.5,
-            ..scenario("the server falls silent, and the clock drifts", 0.0005, vec![good])
+            ..scenario("the server becomes unreachable, and the clock drifts", 0.0005, vec![good])
         },
     ]
 }

@@ -133,7 +133,7 @@ pub(super) fn compare(arguments: &TimeArguments) -> Result<PeerResults, Failure>
     command.args(["-c", include_str!("peer.py"), &arguments.methods.join(","), &arguments.seconds.to_string()]);
     let mut peer = command.current_dir(directory.path()).stdout(Stdio::piped()).spawn()?;
     let mut comparison = PeerResults::default();
-    for line in BufReader::new(peer.stdout.take().ok_or("Python has no output")?).lines() {
+    for line in BufReader::new(peer.stdout.take().ok_or("Python has no stdout")?).lines() {
         let scenario: TsnScenario = serde_json::from_str(&line?)?;
         let (is_solved, took) = scenario.solve()?;
         let own = (is_solved, took.as_secs_f64());

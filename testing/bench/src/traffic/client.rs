@@ -42,7 +42,7 @@ impl LoadClient {
         stream.read_exact(&mut vec![
             0;
             length.ok_or_else(|| io::Error::other(
-                head.lines().next().unwrap_or("no answer")
+                head.lines().next().unwrap_or("no response")
             ))?
         ])?;
         self.stream = if head.contains("connection: close") { None } else { Some(stream) };

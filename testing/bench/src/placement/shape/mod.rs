@@ -53,16 +53,15 @@ impl Shape {
         match self {
             Self::Basic | Self::Spread | Self::Affinity => "placing all replicas at once; feeding is extra",
             Self::Preemption => {
-                "placing replicas of high priority on nodes that are full of low priority: feeding, deciding, accepting"
+                "preempting low-priority replicas on full nodes: feed, solve and accept"
             }
             Self::Churn => {
-                "placing batches of 500 while nodes come and go and services are scaled and removed: feeding, deciding, \
-                 accepting"
+                "placing batches of 500 under node and service churn: feed, solve and accept"
             }
             Self::Unschedulable => {
-                "placing batches of 500 while a tenth of all replicas fits nowhere: feeding, deciding, accepting"
+                "placing batches of 500 while a tenth of all replicas is unschedulable: feed, solve and accept"
             }
-            Self::Daemon => "placing one replica of each daemon on each node: finding the nodes, feeding, deciding",
+            Self::Daemon => "placing one replica of each daemon on each node: node selection, feed and solve",
         }
     }
 

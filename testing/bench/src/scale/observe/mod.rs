@@ -129,8 +129,8 @@ pub(crate) async fn measure(common: &Common, arguments: ObserveArguments) -> Res
         ("history: 300 MiB of memory", history.resident_mib <= 300.0),
         ("history: 2 GiB of disk", history.disk_mib <= 2_048.0),
         ("history: 10 % of a core", history.cpu_percent <= 10.0),
-        ("fleet: drawn in 1 s", holds(&with.page, |page| page.drawn_ms.p50 <= 1_000)),
-        ("fleet: follows within 1 s", holds(&with.page, |page| page.follow_ms.max <= 1_000)),
+        ("fleet: rendered in 1 s", holds(&with.page, |page| page.drawn_ms.p50 <= 1_000)),
+        ("fleet: updated within 1 s", holds(&with.page, |page| page.follow_ms.max <= 1_000)),
         ("first page: 300 kB", holds(&first_page, |page| page.bytes <= 300_000)),
         ("first page: usable in 500 ms", holds(&first_page, |page| page.drawn_ms.p50 <= 500)),
         ("agent: 0.05 % of a core", agent.cpu_percent <= 0.05),
@@ -178,7 +178,7 @@ async fn run(common: &Common, arguments: ObserveArguments, history: Option<&Path
     }
     tokio::time::sleep(SETTLE_TIME).await;
     let leader = servers.leader().await?;
-    let at = servers.addresses.iter().position(|address| *address == leader).ok_or("an unknown server leads")?;
+    let at = servers.addresses.iter().position(|address| *address == leader).ok_or("the leader is an unknown server")?;
     let before = fleet.counts().clone();
     let load = steady(&servers.pids()[at..=at], Duration::from_secs(seconds.max(1))).await?;
     let after = fleet.counts().clone();
@@ -200,7 +200,7 @@ async fn until(fleet: &SimulatedFleet, is_so: impl Fn(&FleetCounts) -> bool) -> 
     let began = Instant::now();
     while !is_so(&fleet.counts()) {
         if began.elapsed() > WAIT_TIMEOUT {
-            return Err(format!("the agents take too long: {:?}", fleet.counts()).into());
+            return Err(format!("timed out waiting for the agents: {:?}", fleet.counts()).into());
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
