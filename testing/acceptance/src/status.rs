@@ -41,7 +41,7 @@ pub(crate) struct Condition {
 }
 
 impl Condition {
-    /// Returns true if it tells of something that has failed, which may be over by now.
+    /// Returns true if it reports a past failure, which may be resolved by now.
     pub(crate) fn is_historical(&self) -> bool {
         ["rollout-failed", "job-failed", "high-error-rate"].contains(&self.kind.as_str())
     }

@@ -1,4 +1,4 @@
-//! Checks that the cluster admits an outage while it lasts.
+//! Checks that the cluster reports an outage while it lasts.
 
 use std::collections::BTreeMap;
 use std::fs;

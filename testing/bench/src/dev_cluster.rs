@@ -22,7 +22,7 @@ pub(crate) struct DevCluster {
     pub(crate) start: Duration,
 }
 
-/// The longest time that a measurement may wait for a state of the cluster.
+/// The timeout when waiting for a cluster state.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl DevCluster {

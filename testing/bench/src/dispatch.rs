@@ -6,7 +6,7 @@ use crate::{
     right_size, roadef, rollout, scale, sim, stall, stop, time, traffic,
 };
 
-/// Measures the figure that `bench` names, and prints it.
+/// Runs the selected benchmark, and prints its report.
 pub(crate) fn run(bench: &Bench) -> Result<(), Failure> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
@@ -73,7 +73,7 @@ pub(crate) fn run(bench: &Bench) -> Result<(), Failure> {
             }
             Benchmark::Drivers(benchmark) => drivers::run(common, benchmark),
             Benchmark::Machines(arguments) => print(common, &machines::measure(common, arguments).await?),
-            // Its client blocks, which a thread of the runtime may not.
+            // Its client blocks, so it must not run on a runtime thread.
             Benchmark::KubernetesScheduler(arguments) => {
                 let measure = || kubernetes_scheduler::measure(common, arguments).map_err(|failure| failure.to_string());
                 print(common, &std::thread::scope(|scope| scope.spawn(measure).join()).map_err(|_| "the benchmark thread panicked")??)

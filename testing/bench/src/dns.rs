@@ -22,14 +22,14 @@ use crate::{Common, Failure};
 /// The number of services in the zone of the load test. Each has `REPLICAS` replicas.
 const SERVICES: u32 = 1_000;
 const REPLICAS: u32 = 3;
-/// The number of unanswered questions at a time.
+/// The number of queries in flight.
 const WINDOW: usize = 64;
-/// The longest time that a change may take.
+/// The timeout for one change.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The goal, in answers per second.
 const GOAL: f64 = 50_000.0;
 
-/// The speed of DNS answers, and the delay until DNS knows a change.
+/// DNS throughput, and the propagation delay of a change.
 #[derive(Debug, Serialize)]
 pub(crate) struct Dns {
     name: &'static str,
@@ -38,7 +38,7 @@ pub(crate) struct Dns {
     machine: Machine,
 }
 
-/// The load test: questions for addresses over UDP, sent from one core to a server on another core.
+/// The load test: address queries over UDP, sent from one core to a server on another.
 #[derive(Debug, Serialize)]
 struct DnsLoad {
     services: u32,
@@ -90,7 +90,7 @@ fn load(length: Duration) -> Result<DnsLoad, Failure> {
         let endpoints: Result<Vec<Endpoint>, Failure> = ReplicaIndex::first(REPLICAS).map(endpoint).collect();
         zone.set(&format!("service-{service}").parse()?, &endpoints?);
     }
-    // A thread inherits the cores of the thread that starts it.
+    // A thread inherits the CPU affinity of its parent.
     pin(0)?;
     let server =
         DnsServer::start(([127, 0, 0, 1], 0).into(), Arc::new(RwLock::new(zone)), &Forward::To(Vec::new()), 1)?;
@@ -205,7 +205,7 @@ async fn change(common: &Common, runs: usize) -> Result<Change, Failure> {
     Ok(Change { measures, times: TimeStatistics::new(Duration::from_millis(100), times) })
 }
 
-/// Asks a node's DNS until the replica is in its answer, or no longer is, and returns that time.
+/// Polls a node's DNS until the replica appears in or disappears from the answer, and returns that time.
 async fn answered(dns: SocketAddr, question: &[u8], there: bool) -> Result<Instant, Failure> {
     let socket = tokio::net::UdpSocket::bind(("127.0.0.1", 0)).await?;
     socket.connect(dns).await?;

@@ -19,17 +19,17 @@ use crate::{Common, Failure};
 /// The number of files in the package.
 const FILES: usize = 50;
 const GOAL_TIMES: f64 = 2.0;
-/// The longest time for all nodes to run the program.
+/// The timeout for all nodes to run the package.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(900);
 
-/// The amount of data that the servers send until every node runs a program that comes with its own files.
+/// The amount of data that the servers send until every node runs a package.
 #[derive(Debug, Serialize)]
 pub(crate) struct PackageDistribution {
     name: &'static str,
     measures: &'static str,
     nodes: usize,
     package_bytes: u64,
-    /// Everything that the servers sent to agents: the package, plans and answers to heartbeats.
+    /// All bytes sent to agents: the package, node configs and heartbeat responses.
     sent_bytes: u64,
     /// The amount of data that the servers sent, as a multiple of `package_bytes`.
     times: f64,
@@ -69,7 +69,7 @@ pub(crate) async fn measure(common: &Common, nodes: usize, mib: usize, directory
     until(&servers, |status| !status.services.is_empty() && all_healthy(status)).await?;
     let sent_bytes = sent() - before;
     let seconds = began.elapsed().as_secs_f64();
-    // Replicas outlive their agents, so they must end first.
+    // Replicas outlive their agents, so they must be stopped first.
     servers.client.apply(&ApplyRequest::unconditional(without_service(&request.spec))).await?;
     until(&servers, |status| status.services.is_empty()).await?;
     drop(agents);

@@ -1,4 +1,4 @@
-//! The bridge beside the scheduler of Kubernetes alone, on a real API server with simulated nodes.
+//! Icefield's Kubernetes scheduler compared with kube-scheduler alone, on a real API server with simulated nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -52,7 +52,7 @@ pub(crate) struct SchedulerArguments {
     /// Number of services
     #[arg(long, default_value_t = 100)]
     services: u32,
-    /// The most replicas of a service; the least is 2
+    /// Maximum replicas per service; the minimum is 2
     #[arg(long, default_value_t = 18, value_parser = clap::value_parser!(u32).range(2..))]
     max_replicas: u32,
     /// The cores of every fourth node; the others have 2. With fewer, the fleet is fuller
@@ -61,7 +61,7 @@ pub(crate) struct SchedulerArguments {
     /// Number of turns
     #[arg(long, default_value_t = 3)]
     runs: usize,
-    /// The scheduler's limit of requests a second; 50 is its default
+    /// API rate limit of kube-scheduler, in requests per second; its default is 50
     #[arg(long, default_value_t = 50)]
     qps: u32,
 }
@@ -70,9 +70,9 @@ pub(crate) struct SchedulerArguments {
 pub(crate) struct SchedulerReport {
     manifests: TimeStatistics,
     pods: u64,
-    /// The share of the fleet's cores that the pods ask for.
+    /// The share of the fleet's CPU that the pods request.
     load: f64,
-    /// The points that no layout avoids.
+    /// A lower bound on the cost of any placement.
     min_cost: u64,
     stock: Vec<SchedulingRun>,
     bridge: Vec<SchedulingRun>,
@@ -176,7 +176,7 @@ fn fill(plane: &ControlPlane, spec: &ResolvedSpec, is_gated: bool) -> Result<(),
                     let owner = json!({ "apiVersion": "apps/v1", "kind": "ReplicaSet", "name": object.id().name, "uid": object.id().name, "controller": true });
                     pod["metadata"]["ownerReferences"] = json!([owner]);
                     pod["spec"]["schedulingGates"] = json!(is_gated.then(|| [json!({ "name": keys::PLACEMENT })]));
-                    // No kubelet would confirm the end of an evicted pod.
+                    // There is no kubelet to confirm that an evicted pod has terminated.
                     pod["spec"]["terminationGracePeriodSeconds"] = 0.into();
                     pod["spec"]["containers"][0]["lifecycle"] = Value::Null;
                     api.ok("POST", "/api/v1/namespaces/bench/pods", &pod)
@@ -188,7 +188,7 @@ fn fill(plane: &ControlPlane, spec: &ResolvedSpec, is_gated: bool) -> Result<(),
     Ok(())
 }
 
-/// Has the scheduler bind all pods, after the bridge of `icefield` if that is given.
+/// Runs kube-scheduler until all pods are bound. With `icefield`, Icefield's scheduler places them first.
 pub(crate) fn schedule(spec: &ResolvedSpec, icefield: Option<&Path>, qps: u32) -> Result<SchedulingRun, Failure> {
     let mut plane = ControlPlane::start();
     fill(&plane, spec, icefield.is_some())?;

@@ -12,7 +12,7 @@ use crate::dev_cluster::{DevCluster, all_healthy};
 use crate::machine::Machine;
 use crate::{Common, Failure};
 
-/// Much output of many replicas on one node.
+/// Log throughput with many replicas on one node.
 #[derive(Debug, Serialize)]
 pub(crate) struct Logs {
     /// The figure's name.
@@ -23,7 +23,7 @@ pub(crate) struct Logs {
     replicas: u32,
     /// The output in millions of bytes per second that the replicas together tried to write.
     offered_mb_per_second: f64,
-    /// The output that was taken in.
+    /// The rate that was ingested.
     ingested_mb_per_second: f64,
     /// The number of lines that are missing between the first and the last one that were kept.
     lost_lines: u64,
@@ -32,7 +32,7 @@ pub(crate) struct Logs {
     /// The peak memory of the largest supervisor, and of the agent, in MiB.
     shim_peak_mib: f64,
     agent_peak_mib: f64,
-    /// The rate that must be taken in.
+    /// The required ingestion rate.
     goal_mb_per_second: f64,
     /// True if the goal is reached and no line is lost.
     met: bool,
@@ -51,7 +51,7 @@ pub(crate) struct WriterArguments {
     lines: u64,
 }
 
-/// The length of each line, with its end.
+/// The length of each line, including the newline.
 const LINE: u64 = 100;
 
 /// Measures `replicas` replicas that write `rate` million bytes a second together.
@@ -183,7 +183,7 @@ pub(crate) fn write(writer: WriterArguments) -> Result<(), Failure> {
     let took = began.elapsed().as_millis();
     writeln!(out, "took {took}")?;
     out.flush()?;
-    // The replica goes on, so that its supervisor can be looked at.
+    // Keep the replica running, so that its supervisor can be measured.
     std::thread::sleep(Duration::from_secs(3600));
     Ok(())
 }

@@ -2,7 +2,7 @@ use std::fs;
 
 use serde::Serialize;
 
-/// The machine that a figure was measured on.
+/// The machine that a benchmark ran on.
 #[derive(Debug, Clone, Serialize)]
 pub(crate) struct Machine {
     /// The CPU's model.

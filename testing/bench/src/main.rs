@@ -1,5 +1,5 @@
-//! Measures every figure that Icefield's documents quote, one subcommand each. Most figures are measured on the real
-//! binary as a user starts it; those of the placement engine are measured on the engine alone.
+//! The benchmarks behind every number in Icefield's documentation, one per subcommand. Most run the real binary as a user would; the
+//! placement benchmarks run the engine alone.
 
 mod abuse;
 mod activation;
@@ -52,7 +52,7 @@ use serde::Serialize;
 /// Any error of a measurement. It is printed and ends the run.
 type Failure = Box<dyn std::error::Error>;
 
-/// Measures Icefield. Each subcommand is one figure of BENCHMARKS.md.
+/// Runs Icefield's benchmarks. BENCHMARKS.md has the results.
 #[derive(Debug, Parser)]
 #[command(name = "icefield-bench", version)]
 struct Bench {
@@ -96,7 +96,7 @@ enum Benchmark {
         #[arg(long, default_value_t = 20)]
         runs: usize,
     },
-    /// Nodes in network namespaces whose cables are pulled, or whose agents stall: goal p99 1 s, and no false alarm
+    /// Failover under link failures and agent stalls, with nodes in network namespaces: goal p99 1 s, and no false alarm
     Failover(failover::FailoverArguments),
     #[command(hide = true)]
     FailoverProgram,
@@ -118,9 +118,9 @@ enum Benchmark {
         #[arg(long)]
         serf: bool,
     },
-    /// Memory and CPU of sixty agents and their servers at rest, in turns with another build
+    /// Memory and CPU of sixty idle agents and their servers, compared with another build
     IdleFleet(agent_idle::fleet::IdleFleetArguments),
-    /// Output of ten replicas on one node: goal 100 MB/s taken in, and no line lost
+    /// Log throughput of ten replicas on one node: goal 100 MB/s ingested, and no line lost
     Logs {
         /// Number of replicas
         #[arg(long, default_value_t = 10)]
@@ -183,10 +183,10 @@ enum Benchmark {
     },
     /// 50,000 simulated agents and 1,000,000 replicas on three servers: goal 60 s for each storm, without loss of the leader
     Scale(scale::ScaleArguments),
-    /// The same pending replicas on Icefield and on the scheduler of Kubernetes, in turns. Needs etcd, kube-apiserver and kube-scheduler
+    /// Time to schedule the same pending replicas on Icefield and on Kubernetes. Needs etcd, kube-apiserver and kube-scheduler
     Kubernetes(scale::kubernetes::KubernetesArguments),
-    /// The history and the dashboard of 5,000 agents: goals 300 MiB, 2 GiB of disk, 10 % of a core, and 1 s to draw and to
-    /// follow; 300 kB and 500 ms for the first page; 0.05 % of a core for an agent's metrics
+    /// Metrics history and dashboard with 5,000 agents: goals 300 MiB, 2 GiB of disk, 10 % of a core, and 1 s to render and to update; 300
+    /// kB and 500 ms for the first page; 0.05 % of a core for an agent's metrics
     Observe(scale::observe::ObserveArguments),
     /// Time to evaluate and place examples/fleet and write it as Nix files: goal 2 s
     Compile {
@@ -255,7 +255,7 @@ enum Benchmark {
         #[arg(long, value_name = "DIR", default_value = "/tmp")]
         directory: PathBuf,
     },
-    /// A program with its own files that starts on all nodes: goal the servers send at most twice their size
+    /// Distribution of a package to all nodes: goal the servers send at most twice its size
     Files {
         /// Number of nodes
         #[arg(long, default_value_t = 100)]
@@ -272,18 +272,18 @@ enum Benchmark {
     /// One pool of many machines: goals one evaluation for its image, 1,000 seeds written and 1,000 boots answered each
     /// second on one core, and 2 s from an agent's first start to a ready node
     Machines(machines::MachinesArguments),
-    /// Pending pods with the bridge and with the scheduler of Kubernetes alone: goals no slower, and a fifth less cost.
-    /// Manifests of 1,000 services: goal 1 s. Needs etcd, kube-apiserver and kube-scheduler
+    /// Icefield's Kubernetes scheduler compared with kube-scheduler alone: goals no slower, and 20 % lower cost. Manifests of 1,000
+    /// services: goal 1 s. Needs etcd, kube-apiserver and kube-scheduler
     KubernetesScheduler(kubernetes_scheduler::SchedulerArguments),
     /// Deploys by `git push`: goals 500 ms beyond a push to a bare repository and the health wait, no failure among 20 users at
     /// once, 64 MiB of memory for 200 MB, and 100 ms to refuse 10^10 files. Needs root, sshd and bubblewrap
     Push(push::PushArguments),
-    /// The gateway beside Envoy, HAProxy and nginx, the mesh beside two HAProxies, and requests that fail during changes. Needs root,
-    /// two CPUs, those three programs and h2load
+    /// The gateway compared with Envoy, HAProxy and nginx, the mesh compared with two HAProxies, and failed requests during changes. Needs
+    /// root, two CPUs, those three proxies and h2load
     Traffic(traffic::TrafficArguments),
-    /// Rules for the number of replicas: on public traces (goal less unused capacity than HPA's, and more lost demand on none), the time
-    /// to decide for 10,000 services (goal 1 s), and examples/rush. Sizes on PlanetLab (goal 10 % fewer nodes than VPA), and failures that
-    /// are foreseen (goal 20 % fewer interruptions)
+    /// Horizontal autoscaling on public traces (goal less unused capacity than HPA, and no more lost demand on any), decision time for
+    /// 10,000 services (goal 1 s), and examples/rush. Vertical autoscaling on PlanetLab (goal 10 % fewer nodes than VPA), and failure
+    /// prediction (goal 20 % fewer interruptions)
     RightSize(right_size::RightSizeArguments),
     /// Error bounds of clocks (goal all of 10,000 hold), gates in a guest (goal no frame of 4,000 outside its window), and gate
     /// schedules (goals 1 s for 1,000 flows, and as many as tsnkit finds in a tenth of its time). Needs chrony, QEMU and tsnkit
@@ -304,7 +304,7 @@ enum Benchmark {
     /// The placement engine alone, with the workloads of Kubernetes' scheduler_perf; without --shape, 10,000 nodes and
     /// 1,000,000 replicas, followed by small changes
     Placement(placement::PlacementArguments),
-    /// Traffic between nodes for services that talk in groups: goal 60 % less with `talks_to` than without
+    /// Cross-node traffic of groups of communicating services: goal 60 % less with `talks_to` than without
     Locality(placement::LocalityArguments),
     /// Better assignments for an instance of ROADEF/EURO 2012, Google's machine reassignment problem
     Roadef(roadef::Roadef),

@@ -133,7 +133,7 @@ impl SecureCluster {
 impl Drop for SecureCluster {
     fn drop(&mut self) {
         for agent in &mut self.agents {
-            // An agent that gets SIGINT stops its replicas before it ends.
+            // On SIGINT, an agent stops its replicas before it exits.
             let process = rustix::process::Pid::from_child(agent);
             let _ = rustix::process::kill_process(process, rustix::process::Signal::INT);
             let _ = agent.wait();
@@ -144,7 +144,7 @@ impl Drop for SecureCluster {
     }
 }
 
-/// Starts a process that ends when this one does.
+/// Starts a process that exits together with this one.
 fn spawn(mut command: impl std::borrow::BorrowMut<Command>) -> Result<Child, Failure> {
     let command = command.borrow_mut();
     command.args(["--die-with-parent", &std::process::id().to_string()]);

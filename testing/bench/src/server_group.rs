@@ -43,7 +43,7 @@ pub(crate) struct ServerGroup {
 }
 
 impl ServerGroup {
-    /// Starts the servers and waits until one leads.
+    /// Starts the servers, and waits for a leader.
     pub(crate) async fn start(common: &Common) -> Result<Self, Failure> {
         Self::start_with(common, &[]).await
     }

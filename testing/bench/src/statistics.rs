@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::machine::Machine;
 
-/// A figure: measured times and the goal that they are compared with.
+/// A latency report: the measured times and their goal.
 #[derive(Debug, Serialize)]
 pub(crate) struct Times {
     /// The figure's name.
@@ -37,7 +37,7 @@ pub(crate) struct TimeStatistics {
 }
 
 impl Times {
-    /// Makes the figure from measured times.
+    /// Creates a report from measured times.
     pub(crate) fn new(name: &'static str, measures: &'static str, goal: Duration, times: Vec<Duration>) -> Self {
         Self { name, measures, statistics: TimeStatistics::new(goal, times), machine: Machine::this() }
     }

@@ -5,13 +5,13 @@ use std::process::Command;
 use icefield_lab::require;
 use serde_json::Value;
 
-/// Runs a subcommand of `icefield-bench` and returns the figure, even if it misses a goal.
+/// Runs a subcommand of `icefield-bench` and returns its report, even if it misses a goal.
 fn measure(arguments: &[&str]) -> Value {
     // While the disk writes what was just built, a server can wait seconds for its log.
     assert!(Command::new("sync").status().unwrap().success());
     let mut command = Command::new(env!("CARGO_BIN_EXE_icefield-bench"));
     if arguments[0] == "abuse" {
-        // The real clients repeat nothing, so any stall of the disk would count as harm by the attackers.
+        // The legitimate clients do not retry, so any disk stall would be blamed on the attackers.
         command.env("TMPDIR", "/dev/shm");
     }
     let output = command.args(arguments).arg("--json").output().unwrap();
@@ -71,7 +71,7 @@ mod platforms {
         require::programs(&["ip", "nft"]);
         let report = measure(&["failover", "--cuts", "3", "--stalls", "5"]);
         assert!(report["false_alarms"] == 0 && report["disturbed_by_stalls"] == 0, "{report:#}");
-        // A short cut may end before the witnesses have been asked, but not all three do.
+        // A short link failure may be over before the witnesses are queried, but not all three are.
         assert!(report["readopted"].as_u64() > Some(0), "{report:#}");
     }
 }

@@ -1,4 +1,4 @@
-//! Runs a control plane with four simulated nodes for trying things by hand, until its standard input ends.
+//! Runs a control plane with four simulated nodes for manual testing, until stdin is closed.
 
 use icefield_kubelab::{ControlPlane, SimulatedKubelets};
 use serde_json::json;

@@ -11,7 +11,7 @@ use crate::ApiClient;
 
 const ADMIN: &str = "admin-token";
 
-/// An etcd and an API server on loopback, and the programs that are started beside them. All end with this value.
+/// etcd and an API server on loopback, and any other components started later. All are killed on drop.
 #[derive(Debug)]
 pub struct ControlPlane {
     processes: Vec<Child>,
@@ -33,8 +33,8 @@ impl ControlPlane {
             "etcd --data-dir=etcd --unsafe-no-fsync --listen-client-urls=http://{client} --advertise-client-urls=http://{client} \
              --listen-peer-urls=http://{peer}"
         ));
-        // It makes apiserver.key before it reads that as the key for tokens.
-        // Simulated nodes send no heartbeats, so nothing may judge them by those.
+        // The server generates apiserver.key before it reads it as the token signing key. Simulated nodes send no heartbeats, so nothing
+        // may depend on those.
         plane.run(&format!(
             "kube-apiserver --etcd-servers=http://{client} --bind-address=127.0.0.1 --secure-port={} --cert-dir=. \
              --advertise-address=192.0.2.1 --endpoint-reconciler-type=none --service-cluster-ip-range=10.96.0.0/16 \
@@ -71,7 +71,7 @@ impl ControlPlane {
         self.run(&format!("kube-scheduler --kubeconfig=admin.conf --leader-elect=false --secure-port=0 {options}"));
     }
 
-    /// Starts a command in the control plane's directory. It ends with this value, or with the thread that has started it.
+    /// Starts a command in the control plane's directory. It is killed on drop, or when the calling thread exits.
     pub fn run(&mut self, command: &str) {
         let words: Vec<&str> = command.split_whitespace().collect();
         let log = File::create(self.path(format!("{}.log", words[0]))).unwrap();
@@ -81,7 +81,7 @@ impl ControlPlane {
         self.processes.push(child);
     }
 
-    /// Returns the end of a program's output.
+    /// Returns the tail of a component's log.
     pub fn log(&self, program: &str) -> String {
         let text = fs::read_to_string(self.path(format!("{program}.log"))).unwrap_or_default();
         let lines: Vec<&str> = text.lines().collect();

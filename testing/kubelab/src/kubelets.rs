@@ -10,7 +10,7 @@ use crate::{ApiClient, ControlPlane};
 /// The value of any variable with which a simulated container fails at once.
 pub const BROKEN: &str = "broken";
 
-/// Plays the kubelets of all nodes that have none, and a provisioner of volumes, through the API.
+/// Simulates, through the API, a volume provisioner and the kubelets of all nodes that have none.
 ///
 /// A pod is ready as soon as it is bound, and one of a job succeeds, unless it is [`BROKEN`].
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub struct SimulatedKubelets {
 }
 
 impl SimulatedKubelets {
-    /// Starts them. They end with this value.
+    /// Starts the simulation, which stops on drop.
     pub fn start(plane: &ControlPlane) -> Self {
         let api = plane.admin.for_another_thread();
         let volumes = plane.path("volumes").display().to_string();

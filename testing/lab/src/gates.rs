@@ -13,7 +13,7 @@ use crate::TestKernel;
 pub enum GuestClock {
     /// It counts one nanosecond for each instruction, so the load of this machine does not matter.
     Instructions,
-    /// It is this machine's. The guest is then a very slow computer that stands still now and then.
+    /// The host's clock. The guest then behaves like a very slow computer that stalls occasionally.
     Host,
 }
 

@@ -143,7 +143,7 @@ impl Hosts {
         self.within(to, &["nft", &rules])
     }
 
-    /// Cuts a host off from all others, in both directions.
+    /// Partitions a host from all others, in both directions.
     ///
     /// # Errors
     /// The kernel refuses it.
@@ -155,7 +155,7 @@ impl Hosts {
         Ok(())
     }
 
-    /// Undoes all cuts.
+    /// Heals all partitions.
     ///
     /// # Errors
     /// The kernel refuses it.
@@ -194,7 +194,7 @@ impl Drop for Hosts {
     }
 }
 
-/// Returns the name of the bridge's end of a host's cable.
+/// Returns the name of the bridge port of a host.
 fn port(host: u16) -> String {
     format!("port{host}")
 }

@@ -1,4 +1,4 @@
-//! Mistakes and faults that could start the database on old or empty data, by docs/volumes.md.
+//! Operator errors and faults that could start the database on stale or empty data; see docs/volumes.md.
 
 use super::maintenance::{back_up, restore_servers};
 use super::{Disruption, Expected, Victim};

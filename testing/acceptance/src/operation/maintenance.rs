@@ -20,7 +20,7 @@ pub(super) fn rotate_ca(fleet: &Fleet) -> Expected {
 }
 
 pub(super) fn upgrade(fleet: &Fleet) -> Expected {
-    // One more byte makes it another program.
+    // Appending a byte makes it a different binary.
     fleet.operator().run(&format!("echo >> {PROGRAM}; icefield cluster upgrade --yes --healthy-for 2s"));
     let new_size = fleet.operator().run(&format!("stat -c %s {PROGRAM}"));
     for (name, machine) in &fleet.machines {

@@ -1,4 +1,4 @@
-//! Faults that no heartbeat shows become conditions, which end when their causes do.
+//! Faults that heartbeats do not reveal raise conditions, which clear when their causes do.
 
 mod platforms {
     use icefield_acceptance::{Machine, Network, Shell, wait_for};

@@ -52,7 +52,7 @@ const FAMILIES: &[(&str, Generator, Delivery)] = &[
     ("no reader", many_reads, Delivery::Silently),
 ];
 
-/// Draws an attack.
+/// Generates a random attack.
 pub(super) fn attack(random: &mut Random) -> Attack {
     let (family, make, delivery) = FAMILIES[random.below(FAMILIES.len())];
     Attack { family, bytes: make(random), delivery }
@@ -241,8 +241,7 @@ fn between_servers(random: &mut Random) -> Vec<u8> {
     bytes
 }
 
-/// Requests of other users of the machine, who have no token, and of web pages from elsewhere: by DNS rebinding, or
-/// with a foreign origin.
+/// Requests from local users without a token, and from malicious web pages: by DNS rebinding, or cross-origin.
 fn cross_origin(random: &mut Random) -> Vec<u8> {
     let token = authorization();
     let lines = match random.below(3) {

@@ -8,7 +8,7 @@ use super::attack::{Attack, Delivery};
 /// The outcome of an attack.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Outcome {
-    /// The server answered with this status.
+    /// The server responded with this status.
     Responded(u16),
     /// The server closed the connection without a response.
     Closed,

@@ -27,7 +27,7 @@ pub(super) struct Certificates {
     requests: usize,
     /// The number of attacks by their kind and outcome.
     outcomes: BTreeMap<String, usize>,
-    /// True if the server ended; goal: it does not.
+    /// True if the server crashed.
     crashed: bool,
     memory_before_mib: f64,
     memory_after_mib: f64,
@@ -47,7 +47,7 @@ impl Certificates {
     }
 }
 
-/// A client that must not be let in.
+/// A client that must be rejected.
 #[derive(Debug, Clone)]
 enum Intruder {
     /// A certificate of a CA that is not the cluster's. It may have expired, too.

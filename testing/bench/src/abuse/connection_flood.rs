@@ -1,5 +1,4 @@
-//! Clients that occupy connections and never finish: the number of connections they keep, and the effect on real
-//! clients.
+//! A flood of idle connections: how many stay open, and their effect on legitimate clients.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -57,10 +56,10 @@ const IDLE_TCP: usize = 300;
 const UNREAD: usize = 400;
 /// The length of the attack. It is longer than an unauthenticated connection may stay open.
 const TIME: Duration = Duration::from_secs(14);
-/// The pause before a closed connection is opened again.
+/// The delay before reconnecting.
 const AGAIN: Duration = Duration::from_secs(4);
 
-/// The reason for the end of a connection or a request.
+/// The error that closed a connection or failed a request.
 type ConnectionError = Box<dyn std::error::Error + Send + Sync>;
 
 const FILE: &str = r#"

@@ -1,4 +1,4 @@
-//! Attackers that send what no well-behaved client sends, while real clients must not notice anything.
+//! Malicious requests, which must not affect legitimate clients.
 
 mod attack;
 mod attacker;
@@ -34,7 +34,7 @@ pub(crate) struct Abuse {
     outcomes: BTreeMap<String, usize>,
     /// The same for each family of attacks.
     families: BTreeMap<&'static str, BTreeMap<String, usize>>,
-    /// Answers with a status of 500 or more; goal 0.
+    /// The number of 5xx responses; goal 0.
     server_errors: usize,
     /// Servers that crashed; goal 0.
     crashes: usize,
@@ -66,7 +66,7 @@ impl Abuse {
     }
 }
 
-/// The number of attacks under way at a time.
+/// The number of concurrent attacks.
 const CONCURRENCY: usize = 64;
 /// The memory in MiB by which a server may grow: for what the allocator keeps, and for the state that the real clients
 /// wrote.

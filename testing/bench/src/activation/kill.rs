@@ -16,7 +16,7 @@ use crate::random::Random;
 const STEPS: [&str; 9] =
     ["fetch", "verify", "set-profile", "switch", "reboot", "confirm", "restore-profile", "switch-back", "reboot-back"];
 
-/// The longest time that one attempt may take.
+/// The timeout for one attempt.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The results of all kills.
@@ -123,7 +123,7 @@ impl Attempt<'_> {
             }
             let output = agent.wait_with_output()?;
             if !output.status.success() {
-                // The reboot of the machine ended the agent, which starts again.
+                // The reboot stopped the agent, which now restarts.
                 self.check(report)?;
                 continue;
             }

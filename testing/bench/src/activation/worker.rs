@@ -29,7 +29,7 @@ pub(crate) struct Worker {
     well: bool,
 }
 
-/// Activates the system or goes back to the old one, and prints the final state.
+/// Activates the system or rolls back to the old one, and prints the final state.
 pub(crate) async fn work(worker: &Worker) -> Result<(), Failure> {
     let path = |name: &str| worker.root.join(name);
     let environment: BTreeMap<String, String> = std::env::vars().collect();

@@ -1,4 +1,4 @@
-//! The cost of a fleet to which nothing happens, beside that with another build.
+//! The resource usage of an idle fleet, compared with another build.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use crate::statistics::median;
 use crate::machine::Machine;
 use crate::{Common, Failure};
 
-/// Each node with room has two replicas. The others are too small for any.
+/// Each probing node has two replicas. The others are too small for any.
 const FLEET: &str = r#"
 cluster("rest")
 for n in range(PROBING):
@@ -28,7 +28,7 @@ service("web",
     ports = {"http": dynamic()}, health = http("/", port = "http", interval = "1s"))
 "#;
 
-/// The time that a fleet gets to come to rest.
+/// The time allowed for the fleet to settle.
 const SETTLE_TIME: Duration = Duration::from_secs(15);
 
 #[derive(Debug, Args)]
@@ -51,7 +51,7 @@ pub(crate) struct IdleFleetArguments {
 pub(crate) struct IdleFleetReport {
     before: Vec<FleetCost>,
     now: Vec<FleetCost>,
-    /// The median of the turns' ratios of `now` to `before`.
+    /// The median ratio of `now` to `before` over all rounds.
     ratio: FleetCost,
     machine: Machine,
 }
@@ -79,7 +79,7 @@ pub(crate) fn measure(common: &Common, arguments: &IdleFleetArguments) -> Result
     let binaries = [arguments.before.clone(), binary(common)?];
     let mut costs = [Vec::new(), Vec::new()];
     for run in 0..arguments.runs {
-        // The builds take turns at being first, so that a machine that gets slower favours neither.
+        // Alternate which build runs first, so that a machine that slows down favours neither.
         for build in if run % 2 == 0 { [0, 1] } else { [1, 0] } {
             costs[build].push(cost(&binaries[build], &file, Duration::from_secs(arguments.seconds))?);
         }

@@ -37,7 +37,7 @@ pub(crate) struct ContainerArguments {
     kills: u32,
 }
 
-/// The starts and ends of containers.
+/// Container start latency and exit detection.
 #[derive(Debug, Serialize)]
 pub(crate) struct ContainerStart {
     /// The figure's name.
@@ -55,7 +55,7 @@ pub(crate) struct ContainerStart {
     goal_overhead_ms: f64,
     /// The number of containers that ran at once.
     containers: usize,
-    /// The times from `kill -9` of one of them until its end is recorded.
+    /// The times from `kill -9` of a container until its exit is recorded.
     exit_known: TimeStatistics,
     /// The times from the agent's decision until a Nix closure runs as a container.
     closure_start: TimeStatistics,
@@ -67,7 +67,7 @@ pub(crate) struct ContainerStart {
     machine: Machine,
 }
 
-/// Measures the start of an image, the ends of containers on a full node, and the start of a closure.
+/// Measures starting an image, detecting container exits on a full node, and starting a closure.
 pub(crate) fn measure(common: &Common, arguments: ContainerArguments) -> Result<ContainerStart, Failure> {
     let ContainerArguments { runs, containers, kills } = arguments;
     let (closure_start, closure_images) = measure_closure(common, runs)?;
@@ -135,14 +135,14 @@ fn time_start(replica: &ReplicaFiles) -> Result<Duration, Failure> {
     Ok(ready - decided)
 }
 
-/// Kills a container, waits until it runs again, and returns the time until its end was known.
+/// Kills a container, waits for its restart, and returns the time until its exit was detected.
 fn time_exit(replica: &ReplicaFiles) -> Result<Duration, Failure> {
     let before = replica.decided();
     let pid = replica.container()?;
     let next_run = || replica.decided().filter(|decided| Some(*decided) != before);
     let killed = now();
     kill(pid)?;
-    // The next run deletes the record of the end. If that comes first, its decision is an upper bound.
+    // The next run deletes the exit record. If that happens first, its decision time is an upper bound.
     let known = wait_for("the container to exit", Duration::from_millis(1), || replica.ended().or_else(next_run))?;
     wait_for("the next container", Duration::from_millis(20), || {
         let run = next_run()?;

@@ -117,7 +117,7 @@ pub(crate) fn measure(common: &Common, arguments: &MicrovmArguments) -> Result<M
     })
 }
 
-/// A script in QEMU's place that notes each start. The time that it takes itself counts against the agent.
+/// A QEMU wrapper script that records each start. Its own overhead counts against the agent.
 struct Wrapper {
     /// The file with a line for each start: the process, and the nanoseconds since 1970.
     notes: PathBuf,

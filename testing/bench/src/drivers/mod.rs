@@ -24,7 +24,7 @@ pub(crate) enum DriverBenchmark {
     Adopt(adopt::AdoptArguments),
 }
 
-/// Measures a figure and prints it.
+/// Runs a benchmark, and prints its report.
 pub(crate) fn run(common: &Common, benchmark: &DriverBenchmark) -> Result<(), Failure> {
     match benchmark {
         DriverBenchmark::ContainerStart(arguments) => print(common, &container::measure(common, *arguments)?),

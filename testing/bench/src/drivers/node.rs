@@ -12,7 +12,7 @@ use tempfile::TempDir;
 use crate::dev_cluster::{DevCluster, kill};
 use crate::{Common, Failure};
 
-/// The longest time that a measurement waits for one event. Emulated guests boot slowly.
+/// The timeout when waiting for one event. Emulated guests boot slowly.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// A container that only sleeps, on the network of its node.
@@ -101,7 +101,7 @@ impl ReplicaFiles {
         file.modified().ok()?.duration_since(UNIX_EPOCH).ok()
     }
 
-    /// Returns the time at which the end of the current run was known.
+    /// Returns the time at which the current run's exit was detected.
     pub(super) fn ended(&self) -> Option<Duration> {
         self.number("exit.json", "at").map(Duration::from_millis)
     }
@@ -111,7 +111,7 @@ impl ReplicaFiles {
         self.ready().is_some() && self.ended().is_none()
     }
 
-    /// Returns the first process of its container.
+    /// Returns the PID of the container's init process.
     pub(super) fn container(&self) -> Result<u32, Failure> {
         Ok(self.number("container.json", "pid").ok_or("the container has no recorded process")?.try_into()?)
     }

@@ -13,7 +13,7 @@ use tempfile::TempDir;
 
 use crate::Failure;
 
-/// The longest time that any wait may take. It is generous, for slow machines.
+/// The timeout for any wait. It is generous, for slow machines.
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// The host on which commands run.
 const OPERATOR: u16 = 1;
@@ -128,7 +128,7 @@ impl Fleet {
         Ok(self.hosts.set_plugged(self.members[name].host, plugged)?)
     }
 
-    /// Adds the binary to a command, without the `icefield` settings of the person who runs this program.
+    /// Adds the binary to a command, and clears the caller's `icefield` settings.
     fn icefield(&self, mut command: Command) -> Command {
         for name in ["ICEFIELD_SERVER", "ICEFIELD_TOKEN", "ICEFIELD_JOIN_TOKEN"] {
             command.env_remove(name);

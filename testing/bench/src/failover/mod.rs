@@ -1,4 +1,4 @@
-//! Failover of nodes that are machines of their own: cables that are pulled, and agents that stand still.
+//! Failover of nodes in separate network namespaces, under link failures and agent stalls.
 
 mod fleet;
 mod program;
@@ -35,7 +35,7 @@ pub(crate) struct FailoverArguments {
 pub(crate) struct Failover {
     #[serde(flatten)]
     times: Times,
-    /// The short cuts after which replicas were taken back, and those after which one ran in another process.
+    /// The number of short link failures after which replicas were readopted, and of those after which one was restarted.
     readopted: usize,
     disturbed_by_short_cuts: usize,
     /// The evacuations and losses of nodes during the stalls, and the replicas that then ran in another process.
@@ -112,7 +112,7 @@ fn fail_over(fleet: &Fleet, node: &str) -> Result<Duration, Failure> {
         let healthy = replicas.filter(|replica| replica.state == ReplicaState::Healthy);
         healthy.filter(|replica| replica.node.as_ref().is_some_and(|own| own != node)).count() == 3
     };
-    // Each look starts a command, which competes for the CPUs. So the first comes when it can succeed.
+    // Each poll starts a process that competes for the CPUs, so delay the first until it can succeed.
     sleep(Duration::from_millis(500));
     while !is_elsewhere(fleet.read(&["status", "--json"])?) {
         if began.elapsed() > Duration::from_secs(30) {
@@ -129,7 +129,7 @@ fn fail_over(fleet: &Fleet, node: &str) -> Result<Duration, Failure> {
     Ok(took)
 }
 
-/// Waits until all nodes are ready and the replicas healthy, and returns their places.
+/// Waits until all nodes are ready and all replicas healthy, and returns their placement.
 fn settled(fleet: &Fleet) -> Result<BTreeSet<Place>, Failure> {
     fleet.until("the cluster to settle", |fleet| {
         let status: Status = fleet.read(&["status", "--json"]).map_err(|error| error.to_string())?;

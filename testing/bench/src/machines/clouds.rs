@@ -15,7 +15,7 @@ use crate::{Common, Failure};
 
 const ROUNDS: usize = 3;
 
-/// The machines are `terraform_data`, and workers of a Kubernetes that is not there, so that no cloud and no cluster is asked.
+/// The machines are `terraform_data` resources and workers of a nonexistent Kubernetes cluster, so no cloud or cluster is contacted.
 const STARLARK: &str = r#"
 cluster("bench")
 pool("web", count = var("count", default = 1), join = kubernetes("k8s:6443", token = secret("token"), ca_hash = "sha256:" + "0" * 64),

@@ -44,7 +44,7 @@ pub(crate) struct Machines {
     /// The number of times that Nix is asked to evaluate and build: for the pool's image, and for the same again. Goal: 1 and 0.
     /// Absent without Nix.
     evaluations: Option<[usize; 2]>,
-    /// Seeds that are written, beside `ssh-keygen`, `mformat` and `mcopy`.
+    /// Seed generation, compared with `ssh-keygen`, `mformat` and `mcopy`.
     seeds: Throughput,
     /// Boots that get all four files of cloud-init, each over a new connection, beside `python3 -m http.server`.
     boots: Throughput,

@@ -72,7 +72,7 @@ pub(super) fn write(cluster: &SecureCluster, out: &Path, count: u32) -> Result<T
     Ok(Throughput::new(own, peer.ok().map(|()| SAMPLE as f64 / began.elapsed().as_secs_f64())))
 }
 
-/// Asks for the files of every seed in `out`, in turns with the peer, and returns the medians.
+/// Requests the files of every seed in `out`, alternating with the peer, and returns the medians.
 pub(super) async fn serve(cluster: &SecureCluster, out: &Path, count: u32) -> Result<Throughput, Failure> {
     let mut ids = Vec::new();
     for number in 1..=count {

@@ -21,7 +21,7 @@ const STEP: u32 = 100;
 /// One in this many lost nodes is followed by a check, because a check takes longer than the change itself.
 const CHECKED: u32 = 20;
 
-/// The figures of a large fleet that is placed from nothing and then changed a little.
+/// The results for a large fleet: initial placement, and then small changes.
 #[derive(Debug, Serialize)]
 pub(crate) struct Large {
     /// The figure's name.

@@ -1,4 +1,4 @@
-//! The traffic between nodes for services that talk in groups, with and without its cost.
+//! Cross-node traffic of groups of communicating services, with and without traffic-aware placement.
 
 use std::collections::BTreeMap;
 

@@ -11,7 +11,7 @@ use crate::random::Random;
 /// The share of the nodes' CPU that all replicas need together, in percent. `MEMORY_USED` is the same for memory.
 const CPU_USED: u64 = 75;
 const MEMORY_USED: u64 = 65;
-/// The sizes of the nodes as multiples of the smallest. Each size takes its turn.
+/// The node sizes as multiples of the smallest, assigned round-robin.
 const NODE_SIZES: [u64; 3] = [1, 2, 4];
 const RACKS: u32 = 40;
 const NAMESPACES: u32 = 10;

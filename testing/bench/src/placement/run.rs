@@ -17,7 +17,7 @@ pub(crate) struct ShapeRun {
     pub(crate) placed: u64,
     /// The number of wanted replicas that are not placed at the end.
     pub(crate) unplaced: u64,
-    /// The number of replicas that cannot be placed at all, so that it is no error to leave them out.
+    /// The number of unschedulable replicas, which are expected to stay unplaced.
     pub(crate) impossible: u64,
     /// The measured time.
     pub(crate) took: Duration,

@@ -71,8 +71,7 @@ pub(crate) struct ShapeReport {
 }
 
 impl ShapeReport {
-    /// Makes the figure of these runs, or `None` if there are none. `inspection` is an additional run that was not
-    /// timed, but checked more often.
+    /// Summarises these runs; `None` if there are none. `inspection` is an extra run that was not timed, but checked more often.
     pub(crate) fn new(
         shape: Shape,
         sizes: &Sizes,

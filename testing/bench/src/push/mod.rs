@@ -59,7 +59,7 @@ pub(crate) struct Pushes {
 struct ConcurrentPushes {
     pushes: usize,
     failures: Vec<String>,
-    /// The number of declarations whose releases are not the pushed commits in their order.
+    /// The number of stacks whose releases do not match the pushed commits in order.
     out_of_order: usize,
     seconds: f64,
     met: bool,
@@ -105,7 +105,7 @@ pub(crate) async fn measure(common: &Common, arguments: &PushArguments) -> Resul
     Ok(Pushes { name: "push", deploy_and_bare_ms, beyond, concurrent, large, bomb_bytes, bomb, machine: Machine::this() })
 }
 
-/// Pushes one changed line to both in turns.
+/// Pushes a one-line change to both remotes alternately.
 fn changes(user: &GitUser, icefield: &str, bare: &str, runs: usize) -> Result<([f64; 2], TimeStatistics), Failure> {
     user.git(&["init", "-q", "--bare", "../bare.git"], &[])?;
     let mut times = Vec::new();
@@ -125,7 +125,7 @@ fn changes(user: &GitUser, icefield: &str, bare: &str, runs: usize) -> Result<([
     Ok(([median(0), median(1)], TimeStatistics::new(Duration::from_millis(500), beyond)))
 }
 
-/// Sends ten directories that each have the next one ten times. The time of logging in is left out.
+/// Pushes a git bomb: ten trees that each contain the next one ten times. Login time is excluded.
 fn bombs(user: &GitUser, address: &str, runs: usize) -> Result<(usize, TimeStatistics), Failure> {
     let mut id = user.git(&["hash-object", "-w", "--stdin"], b"x")?;
     let mut kind = "100644 blob";
@@ -207,7 +207,7 @@ async fn concurrent(cluster: &SecureCluster, users: &[GitUser], endpoint: &str) 
     })
 }
 
-/// The system's SSH server, for one user. It is ended when this value is dropped.
+/// The system's SSH server, for one user. It is killed on drop.
 struct Sshd(Child);
 
 impl Sshd {
@@ -226,7 +226,7 @@ impl Sshd {
 
 impl Drop for Sshd {
     fn drop(&mut self) {
-        // It may have ended by itself.
+        // It may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }

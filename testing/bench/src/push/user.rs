@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use crate::Failure;
 
-/// A person with a key and a repository.
+/// A user with a key and a repository.
 pub(super) struct GitUser {
     pub(super) directory: PathBuf,
     key: String,
@@ -27,7 +27,7 @@ impl GitUser {
         format!("{}.pub", self.key)
     }
 
-    /// Returns the words of an `ssh` that logs in with the key.
+    /// Returns an `ssh` command line that logs in with the key.
     pub(super) fn ssh(&self) -> String {
         let options = "-o IdentitiesOnly=yes -o BatchMode=yes -o LogLevel=ERROR -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null";
         format!("ssh -F /dev/null -i {} {options}", self.key)

@@ -12,7 +12,7 @@ use serde::Serialize;
 use crate::Failure;
 use crate::machine::Machine;
 
-/// The most vertices of a graph. The largest of the G-set has 20,000.
+/// The maximum number of vertices. The largest graph of the G-set has 20,000.
 const MAX_VERTICES: u32 = 1_000_000;
 
 /// A graph's best known cut, and the time to reach it in.
@@ -75,7 +75,7 @@ struct CutRun {
     time: Option<Duration>,
 }
 
-/// A graph with whole weights.
+/// A graph with integer weights.
 #[derive(Debug)]
 struct CutGraph {
     /// The two vertices, counted from 0, and the weight of each edge.

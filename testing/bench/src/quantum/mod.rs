@@ -92,7 +92,7 @@ pub(crate) async fn measure(arguments: &QuantumArguments) -> Result<QuantumRepor
     })
 }
 
-/// Puts a question to `peers.py`, and returns its answer.
+/// Sends a request to `peers.py`, and returns its response.
 fn run_peers<T: DeserializeOwned>(python: &Path, question: &serde_json::Value) -> Result<T, Failure> {
     let mut command = Command::new(python);
     let mut peer =

@@ -117,7 +117,7 @@ fn run(task: &Task, size: usize) -> Result<(Outcome, u64), Failure> {
     }
 }
 
-/// Is the replica whose directory is named after its rank.
+/// Runs as one replica of the gang. Its directory is named after its rank.
 pub(super) async fn take_part(directory: &Path) -> Result<(), Failure> {
     let run = directory.parent().ok_or("the directory is in no run")?;
     let rank: usize =

@@ -32,7 +32,7 @@ impl EtcdGroup {
         Ok(group)
     }
 
-    /// Waits until a member leads, and returns its address for clients.
+    /// Waits for a leader, and returns its client address.
     pub(super) async fn leader(&self) -> Result<String, Failure> {
         let began = Instant::now();
         while began.elapsed() < Duration::from_secs(30) {

@@ -1,4 +1,4 @@
-//! The rules for the number and the size of replicas, and for failing nodes.
+//! Horizontal and vertical autoscaling, and failure prediction.
 
 mod failures;
 mod planetlab;

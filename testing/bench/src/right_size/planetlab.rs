@@ -1,4 +1,4 @@
-//! Sizes on the traces of PlanetLab: learned on one day, and judged on a later one.
+//! Vertical autoscaling on the PlanetLab traces: trained on one day, and evaluated on a later one.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,7 +16,7 @@ use serde::Serialize;
 
 use crate::Failure;
 
-/// The thousandths of a core of a node: room for three machines at full use.
+/// A node's CPU in millicores: enough for three machines at full load.
 const NODE: u64 = 3_000;
 /// The values of a day, and those between two decisions of the leader.
 const DAY: usize = 288;
@@ -47,7 +47,7 @@ pub(super) struct PairResults {
 #[derive(Debug, Clone, Copy, Default, Serialize)]
 struct Totals {
     nodes: usize,
-    /// The share of the nodes' time in which their machines wanted more than they had.
+    /// The share of node time in which demand exceeded capacity.
     overloaded_percent: f64,
     /// The most moves of a day, as a share of the machines.
     moved_percent: f64,

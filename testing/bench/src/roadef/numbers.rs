@@ -1,7 +1,7 @@
 use std::iter::Peekable;
 use std::ops::RangeInclusive;
 
-/// Reads the whole numbers of a text, and names the line in errors.
+/// Parses integers from a string, with line numbers in errors.
 pub(super) struct Numbers<'a> {
     words: Peekable<Box<dyn Iterator<Item = (usize, &'a str)> + 'a>>,
     lines: usize,

@@ -40,7 +40,7 @@ struct SimulatedProcess {
     revision: Revision,
     state: ReplicaState,
     since: Instant,
-    /// The time at which it ends, if the plan no longer has it.
+    /// The time at which it exits, if it was removed from the node config.
     leaves: Option<Instant>,
 }
 
@@ -59,10 +59,10 @@ impl Agents {
 }
 
 impl RolloutAgent {
-    /// The pause after a request that failed or brought no plan.
+    /// The backoff after a request that failed or returned no node config.
     const PAUSE: Duration = Duration::from_millis(50);
 
-    /// Takes up each new plan of its node.
+    /// Applies each new node config.
     async fn follow(self: Arc<Self>) {
         loop {
             let own = self.machine().generation;
@@ -101,7 +101,7 @@ impl RolloutAgent {
                 Err(_) => reported = None,
             }
             let until = next.map_or(sent + every, |next| next.min(sent + every));
-            // A replica's state changes by a new plan or by the passing of time.
+            // A replica's state changes with a new node config, or as time passes.
             let _ = timeout_at(until, self.news.notified()).await;
         }
     }

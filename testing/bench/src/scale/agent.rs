@@ -23,9 +23,9 @@ use super::fleet::SimulatedFleet;
 use super::connection::{AgentConnection, address_of};
 use crate::random::Random;
 
-/// A simulated agent. On one connection it sends heartbeats at the real agent's pace, reports its certificate, waits for plans and
-/// for endpoints, and sends samples. One in ten follows the endpoints of one of twenty services. It reports each replica as healthy as soon as it knows of it,
-/// starts no process, and watches no other node.
+/// A simulated agent. On one connection it sends heartbeats at the real agent's interval, reports its certificate, long-polls for node
+/// configs and endpoints, and sends samples. One in ten watches the endpoints of one of twenty services. It reports each replica as healthy
+/// as soon as it learns of it, starts no process, and monitors no other node.
 pub(super) struct Agent {
     number: u32,
     credential: Option<Credential>,
@@ -35,7 +35,7 @@ pub(super) struct Agent {
     changed: watch::Sender<u64>,
 }
 
-/// The knowledge that outlasts a connection.
+/// The state that persists across reconnects.
 #[derive(Debug, Default)]
 struct AgentMemory {
     generation: GenerationNumber,
@@ -88,11 +88,11 @@ struct ReplicaOutline {
 }
 
 impl Agent {
-    /// The least time between two heartbeats, the timeout for connecting, and the pause after another request has failed.
+    /// The minimum heartbeat interval, the connect timeout, and the backoff after any other failed request.
     const APART: Duration = Duration::from_millis(20);
     const CONNECT: Duration = Duration::from_secs(2);
     const RETRY: Duration = Duration::from_secs(2);
-    /// The shortest wait for a plan.
+    /// The minimum duration of a long poll for the node config.
     const WAIT: Duration = Duration::from_secs(60);
     /// The value that the agent reports as the start of its process. Any constant works.
     const STARTED: Timestamp = Timestamp::from_millis(1);
@@ -122,7 +122,7 @@ impl Agent {
             lines[server].take_if(|_| error.kind() != io::ErrorKind::TimedOut);
             server += 1;
             let pause = self.memory.lock().pace.failed(error.kind() != io::ErrorKind::ConnectionRefused);
-            // After a timeout, a part of the pause is over.
+            // After a timeout, part of the backoff has already elapsed.
             sleep(if error.kind() == io::ErrorKind::TimedOut { pause.saturating_sub(Self::CONNECT) } else { pause })
                 .await;
         }
@@ -252,7 +252,7 @@ impl Agent {
         if let Some(own) = &own {
             self.memory.lock().endpoints.services.entry(own.parse().map_err(io::Error::other)?).or_default();
         }
-        // Without TLS, one more request that waits would be one more connection.
+        // Without TLS, each extra long poll would need its own connection.
         while self.credential.is_some() {
             let wait = jitter(Self::WAIT).max(HeartbeatBackoff::long_poll(self.every())).into();
             let watch = EndpointWatch { wait, ..self.memory.lock().endpoints.clone() };
@@ -322,7 +322,7 @@ impl Agent {
         }
     }
 
-    /// Takes up one generation after the other.
+    /// Applies each new generation.
     async fn plans(&self, line: &AgentConnection) -> io::Result<()> {
         loop {
             let (own, known) = {

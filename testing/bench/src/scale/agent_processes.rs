@@ -17,13 +17,13 @@ use super::fleet::{FleetCounts, SimulatedFleet};
 use super::servers::SecureGroup;
 use crate::Failure;
 
-/// The most agents of one process.
+/// The maximum number of agents per process.
 const PER_PROCESS: u32 = 17_000;
 
-/// The processes of the agents. They end when this value is dropped.
+/// The agents' processes, which exit when this value is dropped.
 pub(super) struct AgentProcesses(Vec<(Child, ChildStdin, Lines<BufReader<ChildStdout>>)>);
 
-/// The orders to such a process. It answers each with its counters.
+/// A command for an agent process, which responds with its counters.
 #[derive(Debug, Clone, serde::Serialize, serde::Deserialize)]
 pub(super) enum AgentCommand {
     /// Gets the certificates of these nodes.
@@ -66,7 +66,7 @@ impl AgentProcesses {
         Ok(agent_processes)
     }
 
-    /// Gives all processes an order, and returns the sum of their counters.
+    /// Sends a command to all processes, and returns the sum of their counters.
     pub(super) async fn order(&mut self, order: AgentCommand) -> Result<FleetCounts, Failure> {
         for (_, input, _) in &mut self.0 {
             send(input, &order).await?;
@@ -91,7 +91,7 @@ async fn send(input: &mut ChildStdin, order: &AgentCommand) -> Result<(), Failur
     Ok(input.write_all(format!("{}\n", serde_json::to_string(order)?).as_bytes()).await?)
 }
 
-/// Runs agents as the standard input orders, until that ends.
+/// Runs agents according to the commands on stdin, until EOF.
 pub(super) async fn serve() -> Result<(), Failure> {
     use std::io::Write as _;
     let (sender, mut orders) = tokio::sync::mpsc::unbounded_channel();

@@ -28,9 +28,9 @@ pub(super) struct FleetCounts {
     /// The full reports that a leader has taken.
     pub(super) reports: usize,
     pub(super) samples: usize,
-    /// The bytes of plans and endpoints that they have received.
+    /// The bytes of node configs and endpoints received.
     pub(super) bytes: usize,
-    /// The attempts that a server has refused or not answered, and the reason for the last.
+    /// The number of requests that were rejected or got no response, and the last error.
     pub(super) failures: u64,
     pub(super) failure: Option<String>,
 }

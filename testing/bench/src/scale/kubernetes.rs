@@ -1,4 +1,4 @@
-//! The time to give pending replicas their nodes, beside the scheduler of Kubernetes on a real API server.
+//! The time to schedule pending replicas, compared with kube-scheduler on a real API server.
 
 use icefield_spec::Spec;
 use serde::Serialize;
@@ -21,15 +21,15 @@ pub(crate) struct KubernetesArguments {
     /// Number of turns
     #[arg(long, default_value_t = 3)]
     runs: usize,
-    /// The scheduler's limit of requests a second; its own default is 50
+    /// API rate limit of kube-scheduler, in requests per second; its default is 50
     #[arg(long, default_value_t = 5_000)]
     qps: u32,
 }
 
-/// The seconds of each turn.
+/// The duration of each round, in seconds.
 #[derive(Debug, Serialize)]
 pub(crate) struct SchedulingTimes {
-    /// From the apply until three servers have stored the placement and all agents have their plans.
+    /// From the apply until three servers have stored the placement and all agents have their node configs.
     icefield: Vec<f64>,
     /// From the start of the scheduler until one API server has stored the last binding. The pods exist before.
     kubernetes: Vec<f64>,
@@ -50,7 +50,7 @@ pub(crate) async fn measure(common: &Common, arguments: KubernetesArguments) -> 
         reports.icefield.extend(run.phases.last().map(|phase| phase.seconds));
         drop(run);
         let pods = as_containers(declared.clone())?.resolve();
-        // Its client blocks, which a thread of the runtime may not.
+        // Its client blocks, so it must not run on a runtime thread.
         let schedule = move || kubernetes_scheduler::schedule(&pods, None, qps).map_err(|failure| failure.to_string());
         reports.kubernetes.push(std::thread::spawn(schedule).join().map_err(|_| "the benchmark thread panicked")??.seconds);
     }

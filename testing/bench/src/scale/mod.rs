@@ -44,7 +44,7 @@ pub(crate) struct ScaleArguments {
     as_agents: bool,
 }
 
-/// The figures of three servers with a large fleet.
+/// The results for three servers with a large fleet.
 #[derive(Debug, Serialize)]
 pub(crate) struct Scale {
     name: &'static str,
@@ -67,9 +67,9 @@ struct Phase {
     seconds: f64,
     elections: u64,
     nodes_lost: usize,
-    /// The attempts of agents that were refused or not answered, and repeated later.
+    /// The number of agent requests that were rejected or got no response, and were retried.
     repeated: u64,
-    /// The plans and endpoints that agents have received, in MiB.
+    /// The node configs and endpoints that agents received, in MiB.
     received_mib: usize,
     /// The CPU time of each server, and then of each process of agents.
     cpu_seconds: Vec<u64>,
@@ -86,7 +86,7 @@ struct SteadyLoad {
 
 /// The goal for each phase, in seconds.
 const GOAL: f64 = 60.0;
-/// The longest time that any step may take.
+/// The timeout for each phase.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(1_200);
 /// The pause between the last change and the measurement of the idle servers.
 const SETTLE_TIME: Duration = Duration::from_secs(5);
@@ -236,7 +236,7 @@ fn missed(phases: &[Phase], rest: &SteadyLoad) -> Vec<String> {
     goals.into_iter().filter(|(_, is_met)| !is_met).map(|(goal, _)| goal).collect()
 }
 
-/// Stops the leader until another one leads. It is not killed, because two servers may not open enough files for all agents.
+/// Pauses the leader until another is elected. It is not killed, because two servers cannot open enough files for all agents.
 async fn stall(leader: u32) -> Result<(), Failure> {
     let leader = Pid::from_raw(i32::try_from(leader)?).ok_or("the leader has no process")?;
     kill_process(leader, Signal::STOP)?;
@@ -298,7 +298,7 @@ fn with_daemon(mut spec: Spec) -> Result<Spec, Failure> {
 
 /// Waits until the rollouts of all services are over.
 async fn until_healthy(client: &Client, spec: &Spec) -> Result<(), Failure> {
-    /// The services that are asked for at once.
+    /// The number of services that are polled concurrently.
     const CONCURRENCY: usize = 16;
     let began = Instant::now();
     let mut services = spec.services.keys().cloned();

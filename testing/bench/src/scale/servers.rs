@@ -24,7 +24,7 @@ pub(super) struct SecureGroup {
 }
 
 impl SecureGroup {
-    /// Starts the servers, and waits until all vote.
+    /// Starts the servers, and waits until all are voters.
     pub(super) async fn start(common: &Common) -> Result<Self, Failure> {
         let binary = binary(common)?;
         let home = tempfile::tempdir()?;

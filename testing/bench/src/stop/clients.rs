@@ -16,7 +16,7 @@ use crate::Failure;
 /// The number of clients, and the pause of each between two requests.
 const CLIENTS: usize = 8;
 const INTERVAL: Duration = Duration::from_millis(10);
-/// The time for which a client keeps a response of DNS: its time to live.
+/// The TTL for which a client caches a DNS answer.
 const TTL: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -45,7 +45,7 @@ pub(super) fn start(dns: SocketAddr) -> Clients {
 }
 
 impl Clients {
-    /// Ends all clients, and returns their requests together.
+    /// Stops all clients, and returns their combined request counts.
     pub(super) fn stop(self) -> Result<Requests, Failure> {
         self.is_over.store(true, Ordering::Relaxed);
         let mut all = Requests::default();

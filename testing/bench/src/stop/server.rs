@@ -8,13 +8,13 @@ use tokio::task::JoinSet;
 
 use crate::Failure;
 
-/// The options of a web server that ends gracefully.
+/// The options of a web server with graceful shutdown.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct ServerArguments {
     port: u16,
 }
 
-/// Answers requests until SIGTERM. Then it accepts no more connections, and ends when all requests are answered.
+/// Serves requests until SIGTERM. Then stops accepting connections, and exits once all requests in flight are complete.
 pub(crate) async fn serve(arguments: ServerArguments) -> Result<(), Failure> {
     let host = std::env::var("ICEFIELD_ADDRESS").unwrap_or_else(|_| "0.0.0.0".into());
     let listener = TcpListener::bind((host, arguments.port)).await?;

@@ -24,7 +24,7 @@ pub(crate) struct Containment {
     widest_bound_ms: f64,
 }
 
-/// A true time, and the servers that tell it more or less well.
+/// A true time, and time servers that report it with some error.
 struct ClockScenario {
     name: &'static str,
     /// The seconds by which the true time is ahead of this machine's clock at first.

@@ -18,7 +18,7 @@ pub(super) fn h2load(testbed: &Testbed, arguments: &str) -> Result<f64, Failure>
     }
 }
 
-/// A client with one connection. It repeats no request.
+/// A client with one connection and no retries.
 pub(super) struct LoadClient {
     address: SocketAddr,
     stream: Option<BufReader<TcpStream>>,

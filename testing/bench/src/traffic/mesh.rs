@@ -21,8 +21,8 @@ use crate::{Common, Failure};
 
 /// The address that stands for the service.
 const TARGET: (Ipv4Addr, u16) = (Ipv4Addr::new(127, 128, 0, 1), 12_000);
-/// The time for which the latency of one way is measured at a stretch. A machine's noise comes in spells of seconds, and can decide the
-/// p99 of longer turns.
+/// The length of one latency measurement on a data path. Machine noise comes in bursts of seconds, and could dominate the p99 of longer
+/// ones.
 const TURN: Duration = Duration::from_millis(250);
 /// The length of the full load on 1,000 connections. A proxy takes up to half of it to open a tunnel for each.
 const BUSY_SECONDS: u32 = 60;
@@ -34,7 +34,7 @@ pub(super) struct MeshComparison {
     missed: Vec<&'static str>,
 }
 
-/// The results for one way to the service.
+/// The results for one data path to the service.
 #[derive(Debug, Serialize)]
 struct DataPath {
     /// The latency and the CPUs of both proxies at 1,000 requests a second.
@@ -45,7 +45,7 @@ struct DataPath {
     most: f64,
     /// The memory of the caller's and of the service's proxy with 1,000 open connections that take turns.
     memory_mib: Vec<f64>,
-    /// The most memory while each of the connections has a request in flight all the time.
+    /// The peak memory while every connection has a request in flight.
     busy_memory_mib: Vec<f64>,
 }
 

@@ -1,4 +1,4 @@
-//! The gateway and the mesh beside their peers. The proxies have the first CPU, and the clients and the service the second one.
+//! The gateway and the mesh compared with other proxies. The proxies run on the first CPU, and the clients and the service on the second.
 
 mod client;
 mod faults;

@@ -302,7 +302,7 @@ fn run(mut args: impl Iterator<Item = OsString>) -> io::Result<i32> {
         let effect = description.accept(&request, control.is_some());
         match (&effect, &mut control) {
             (Ok(Effect::Start), _) => control = Some(start(&description, sender.clone())?),
-            // QEMU may have just ended.
+            // QEMU may have just exited.
             (Ok(Effect::PressButton), Some(control)) => drop(writeln!(control, r#"{{"execute":"system_powerdown"}}"#)),
             _ => {}
         }
@@ -310,7 +310,7 @@ fn run(mut args: impl Iterator<Item = OsString>) -> io::Result<i32> {
     }
 }
 
-/// Answers the requests of one connection.
+/// Serves one connection.
 fn serve(mut stream: &UnixStream, events: &Sender<Event>) -> Option<()> {
     let mut reader = BufReader::new(stream);
     loop {

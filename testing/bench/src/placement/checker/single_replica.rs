@@ -3,7 +3,7 @@ use icefield_placement::{Schedulability, Host};
 use super::placed::PlacedReplicas;
 use super::{Case, Violations};
 
-/// Checks what depends on a replica and its node only: revision, the node's acceptance, labels, taints and ties.
+/// Checks the constraints between one replica and its node: revision, schedulability, labels, taints and pins.
 pub(super) fn check(case: &Case<'_>, placed: &PlacedReplicas<'_>, violations: &mut Violations) {
     for replica in &placed.replicas {
         let host = placed.hosts[replica.host];

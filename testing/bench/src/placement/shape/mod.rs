@@ -24,11 +24,11 @@ pub(crate) enum Shape {
     Spread,
     /// Services that must share a zone or node with others, or must not
     Affinity,
-    /// Services of high priority that take the place of others with lower priority
+    /// High-priority services that preempt low-priority ones
     Preemption,
     /// Batches of replicas, while nodes come and go and services are scaled and removed
     Churn,
-    /// Batches of replicas, while others fit nowhere
+    /// Batches of replicas, while others are unschedulable
     Unschedulable,
     /// Services with one replica on each node
     Daemon,

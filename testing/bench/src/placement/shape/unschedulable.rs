@@ -12,8 +12,8 @@ use crate::placement::run::ShapeRun;
 use crate::placement::sizes::{Sizes, split};
 use crate::placement::timed_engine::TimedEngine;
 
-/// Runs the shape. Timing begins once the engine has found that the impossible replicas fit nowhere. With `inspect`,
-/// the placement is checked after every batch.
+/// Runs the shape. Timing starts once the engine has identified the unschedulable replicas. With `inspect`, the placement is checked after
+/// every batch.
 pub(super) fn run(sizes: &Sizes, inspect: bool) -> ShapeRun {
     let impossible = sizes.replicas / 10;
     let mut fleet = basic::nodes(sizes);

@@ -16,7 +16,7 @@ pub(super) struct AgentCost {
     scraped_cpu_percent: f64,
     /// The difference.
     pub(super) cpu_percent: f64,
-    /// The size of one answer.
+    /// The size of one scrape response.
     scrape_bytes: usize,
 }
 

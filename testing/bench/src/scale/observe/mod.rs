@@ -33,12 +33,12 @@ pub(crate) struct ObserveArguments {
     /// Time to measure the leader with samples, and the agents, in seconds
     #[arg(long, default_value_t = 120)]
     seconds: u64,
-    /// Leave out the figures that need Node.js and Chromium
+    /// Skip the measurements that need Node.js and Chromium
     #[arg(long)]
     no_browser: bool,
 }
 
-/// The figures of the history, of the dashboard and of an agent.
+/// The results for the metrics history, the dashboard and an agent.
 #[derive(Debug, Serialize)]
 pub(crate) struct Observe {
     name: &'static str,
@@ -80,9 +80,9 @@ struct HistoryCost {
 struct Page {
     /// The bytes of the page, its scripts and its styles.
     bytes: u64,
-    /// The time from the request for the page until the fleet's picture is painted.
+    /// The time from the page request until the fleet view is rendered.
     drawn_ms: PageTimes,
-    /// The time from a request that cordons a node until the picture shows that.
+    /// The time from cordoning a node until the fleet view shows it.
     follow_ms: PageTimes,
 }
 
