@@ -31,7 +31,7 @@ impl DevCluster {
         Self::of(common, &common.examples.join(name))
     }
 
-    /// Like [`start`](Self::start()), with the declaration in the file or directory at `path`.
+    /// Like [`start`](Self::start()), with the config in the file or directory at `path`.
     pub(crate) fn of(common: &Common, path: &Path) -> Result<Self, Failure> {
         Self::with(common, path, Vec::new())
     }

@@ -198,7 +198,7 @@ async fn change(common: &Common, runs: usize) -> Result<Change, Failure> {
             let (listed, answered) = tokio::time::timeout(WAIT_TIMEOUT, both).await??;
             times.push(answered.saturating_duration_since(listed));
         }
-        // A replica that ends twice within two seconds is restarted with a backoff, which this figure does not measure.
+        // A replica that exits twice within two seconds is restarted with a backoff, which this benchmark does not measure.
         tokio::time::sleep(Duration::from_millis(700)).await;
     }
     let measures = "propagation of an endpoint change from the leader to a node's DNS, when a replica is killed and restarts";

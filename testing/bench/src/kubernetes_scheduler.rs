@@ -58,7 +58,7 @@ pub(crate) struct SchedulerArguments {
     /// The cores of every fourth node; the others have 2. With fewer, the fleet is fuller
     #[arg(long, default_value_t = 8)]
     large_cores: u32,
-    /// Number of turns
+    /// Number of rounds
     #[arg(long, default_value_t = 3)]
     runs: usize,
     /// API rate limit of kube-scheduler, in requests per second; its default is 50

@@ -15,9 +15,9 @@ use crate::{Common, Failure};
 /// Log throughput with many replicas on one node.
 #[derive(Debug, Serialize)]
 pub(crate) struct Logs {
-    /// The figure's name.
+    /// The benchmark's name.
     name: &'static str,
-    /// The measurement, in words.
+    /// A description of what is measured.
     measures: &'static str,
     /// The number of replicas.
     replicas: u32,
@@ -36,7 +36,7 @@ pub(crate) struct Logs {
     goal_mb_per_second: f64,
     /// True if the goal is reached and no line is lost.
     met: bool,
-    /// The machine of the measurement.
+    /// The machine that ran the benchmark.
     machine: Machine,
 }
 

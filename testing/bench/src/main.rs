@@ -105,7 +105,7 @@ enum Benchmark {
         /// Number of pauses
         #[arg(long, default_value_t = 100)]
         runs: usize,
-        /// Seed of the random choices
+        /// Random seed
         #[arg(long, default_value_t = 1)]
         seed: u64,
     },
@@ -225,7 +225,7 @@ enum Benchmark {
         /// Number of kills
         #[arg(long, default_value_t = 200)]
         kills: usize,
-        /// Seed of the random choices
+        /// Random seed
         #[arg(long, default_value_t = 1)]
         seed: u64,
     },
@@ -288,16 +288,16 @@ enum Benchmark {
     /// Error bounds of clocks (goal all of 10,000 hold), gates in a guest (goal no frame of 4,000 outside its window), and gate
     /// schedules (goals 1 s for 1,000 flows, and as many as tsnkit finds in a tenth of its time). Needs chrony, QEMU and tsnkit
     Time(time::TimeArguments),
-    /// Quantum circuits beside qulacs and Qiskit Aer (goal: as fast, and the same results), split over processes, and the Ising
+    /// Quantum circuits compared with qulacs and Qiskit Aer (goal: as fast, and the same results), split over processes, and the Ising
     /// solvers on cuts (goal: the best known) and on placement
     Quantum(quantum::QuantumArguments),
     /// Malformed, oversized, half-open and slow requests against three servers: no crash, no 5xx, no growing memory,
-    /// and real clients are served meanwhile; exit code 1 otherwise
+    /// and legitimate clients are served meanwhile; exit code 1 otherwise
     Abuse {
         /// Number of requests
         #[arg(long, default_value_t = 10_000)]
         requests: usize,
-        /// Seed of the random choices
+        /// Random seed
         #[arg(long, default_value_t = 1)]
         seed: u64,
     },

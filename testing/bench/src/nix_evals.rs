@@ -44,7 +44,7 @@ const POOLS: u32 = 3;
 /// The configuration of Nix, which needs no build users, no sandbox and no network here.
 const CONFIG: &str = "sandbox = false\nbuild-users-group =\nsubstitute = false\n";
 
-/// A directory with the declaration, the Nix store and the wrapper that counts evaluations.
+/// A directory with the config, the Nix store and the wrapper that counts evaluations.
 struct Workspace {
     directory: tempfile::TempDir,
     variables: Vec<(String, String)>,
@@ -83,7 +83,7 @@ pub(crate) async fn measure(common: &Common, nodes: u32, sample: u32) -> Result<
     })
 }
 
-/// Returns a declaration with three pools, each with its own base, and the services.
+/// Returns a config with three pools, each with its own base, and the services.
 fn starlark(pools: &[u32]) -> String {
     let mut text = String::from("cluster(\"fleet\")\n");
     for (at, count) in pools.iter().enumerate() {

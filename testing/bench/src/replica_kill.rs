@@ -24,7 +24,7 @@ pub(crate) async fn measure(common: &Common, runs: usize) -> Result<Times, Failu
         kill(before)?;
         cluster.until(again).await?;
         times.push(began.elapsed());
-        // A replica that ends twice within two seconds is restarted with a backoff, which this figure does not measure.
+        // A replica that exits twice within two seconds is restarted with a backoff, which this benchmark does not measure.
         tokio::time::sleep(Duration::from_millis(700)).await;
     }
     let measures = "kill -9 of a replica until the status shows it healthy with another process";

@@ -35,7 +35,7 @@ pub(crate) struct Roadef {
     /// Number of threads
     #[arg(long, default_value_t = 2)]
     threads: usize,
-    /// Seed of the random choices
+    /// Random seed
     #[arg(long, default_value_t = 1)]
     seed: u64,
     /// File to write the best assignment to
@@ -64,7 +64,7 @@ pub(crate) struct SearchResult {
     moved: usize,
     /// The hard rules that the final assignment breaks; goal none.
     violations: Vec<String>,
-    /// The machine of the measurement.
+    /// The machine that ran the benchmark.
     machine: Machine,
 }
 

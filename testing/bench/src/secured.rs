@@ -95,7 +95,7 @@ impl SecureCluster {
         Ok(())
     }
 
-    /// Starts the server's git endpoint with SSH at `address`. Returns the process ids of the server and of the endpoint.
+    /// Starts the server's git endpoint with SSH at `address`. Returns the PIDs of the server and of the endpoint.
     pub(crate) fn git_endpoint(&mut self, address: &str) -> Result<[u32; 2], Failure> {
         let mut command = Command::new(&self.binary);
         command

@@ -89,12 +89,12 @@ impl ServerGroup {
         self.home.path().join("token")
     }
 
-    /// Returns the number of servers that have ended.
+    /// Returns the number of servers that have exited.
     pub(crate) fn ended(&mut self) -> usize {
         self.servers.iter_mut().filter_map(|server| server.try_wait().ok().flatten()).count()
     }
 
-    /// Returns the servers' process ids.
+    /// Returns the servers' PIDs.
     pub(crate) fn pids(&self) -> Vec<u32> {
         self.servers.iter().map(Child::id).collect()
     }

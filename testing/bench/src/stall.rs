@@ -12,9 +12,9 @@ use crate::{Common, Failure};
 /// The effect of pausing processes.
 #[derive(Debug, Serialize)]
 pub(crate) struct Stall {
-    /// The figure's name.
+    /// The benchmark's name.
     name: &'static str,
-    /// The measurement, in words.
+    /// A description of what is measured.
     measures: &'static str,
     /// The number of times that some processes were paused.
     runs: usize,
@@ -29,7 +29,7 @@ pub(crate) struct Stall {
     suspects: usize,
     /// The number of times that a node was declared lost. Each was an error.
     pub(crate) false_lost: usize,
-    /// The machine of the measurement.
+    /// The machine that ran the benchmark.
     machine: Machine,
 }
 
@@ -97,7 +97,7 @@ async fn last_event(cluster: &DevCluster) -> Result<u64, Failure> {
     Ok(events.last().map_or(0, |event| event.number))
 }
 
-/// Returns the process ids of all servers or of all agents.
+/// Returns the PIDs of all servers or of all agents.
 fn pids(cluster: &DevCluster, kind: &str) -> Result<Vec<Pid>, Failure> {
     let processes = cluster.processes()?;
     let all = processes[kind].as_array().ok_or_else(|| format!("no {kind} run"))?;

@@ -7,13 +7,13 @@ use crate::machine::Machine;
 /// A latency report: the measured times and their goal.
 #[derive(Debug, Serialize)]
 pub(crate) struct Times {
-    /// The figure's name.
+    /// The benchmark's name.
     name: &'static str,
     /// The start and the end of each measured time, in words.
     measures: &'static str,
     #[serde(flatten)]
     statistics: TimeStatistics,
-    /// The machine of the measurement.
+    /// The machine that ran the benchmark.
     machine: Machine,
 }
 

@@ -1,4 +1,4 @@
-//! Figures that double as tests: `icefield-bench` runs them on the real binary. Only behaviour counts here, not speed or memory.
+//! Benchmarks that double as tests: `icefield-bench` runs them on the real binary. Only behaviour counts here, not speed or memory.
 
 use std::process::Command;
 
@@ -20,7 +20,7 @@ fn measure(arguments: &[&str]) -> Value {
     serde_json::from_str(&out).unwrap_or_else(|reason| panic!("{reason}: {}\n{error}\n{out}", output.status))
 }
 
-/// Runs a smaller version of the figure `abuse`: attackers must not harm servers or real clients.
+/// Runs a smaller version of the benchmark `abuse`: attackers must not harm servers or legitimate clients.
 #[test]
 fn malicious_clients_do_not_affect_legitimate_ones() {
     let report = measure(&["abuse", "--requests", "1000", "--seed", "7"]);

@@ -24,7 +24,7 @@ pub(super) enum Delivery {
     Silently,
 }
 
-/// Makes the bytes of an attack of one family.
+/// Generates the bytes of an attack of one family.
 type Generator = fn(&mut Random) -> Vec<u8>;
 
 /// All families. Attacks on the TLS handshake are in `certificates.rs`.
@@ -256,7 +256,7 @@ fn cross_origin(random: &mut Random) -> Vec<u8> {
 fn growing_spec(random: &mut Random) -> Vec<u8> {
     let mut unit = json!({"run": {"kind": "exec", "command": ["true"]}, "cpu": "1m", "memory": "1MiB"});
     let mut tolerate = Vec::new();
-    // Servers try out templates in separate processes, whose CPU time the real clients need too. So they are rare
+    // Servers try out templates in separate processes, whose CPU time the legitimate clients need too. So they are rare
     // here.
     if random.below(8) == 0 {
         let template = "{% set n=namespace(x='aaaaaaaa') %}{% for i in range(40) %}{% set n.x=n.x~n.x %}{% endfor %}";

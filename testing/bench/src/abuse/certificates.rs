@@ -21,7 +21,7 @@ use crate::random::Random;
 use crate::secured::SecureCluster;
 use crate::{Common, Failure};
 
-/// The reactions of a server with TLS.
+/// The results for a server with TLS.
 #[derive(Debug, Serialize)]
 pub(super) struct Certificates {
     requests: usize,
@@ -31,7 +31,7 @@ pub(super) struct Certificates {
     crashed: bool,
     memory_before_mib: f64,
     memory_after_mib: f64,
-    /// The requests of a real client meanwhile; goal: none fails.
+    /// The requests of a legitimate client meanwhile; goal: none fails.
     client: RequestStats,
 }
 

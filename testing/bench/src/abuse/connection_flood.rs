@@ -21,7 +21,7 @@ use super::legitimate::{ClientTask, RequestStats, repeat};
 use crate::secured::SecureCluster;
 use crate::{Common, Failure};
 
-/// The reactions of a server and an agent.
+/// The results for a server and an agent.
 #[derive(Debug, Serialize)]
 pub(super) struct ConnectionFlood {
     seconds: f64,
@@ -35,7 +35,7 @@ pub(super) struct ConnectionFlood {
     unread: BTreeMap<u16, usize>,
     /// True if a node was declared lost meanwhile; goal: none is.
     node_lost: bool,
-    /// The requests of real clients, each over a new connection; goal: none fails.
+    /// The requests of legitimate clients, each over a new connection; goal: none fails.
     clients: BTreeMap<&'static str, RequestStats>,
 }
 
@@ -110,7 +110,7 @@ pub(super) async fn measure(common: &Common) -> Result<ConnectionFlood, Failure>
     }
     let began = Instant::now();
     let over = Arc::new(AtomicBool::new(false));
-    // The real clients start when the attackers have taken their connections.
+    // The legitimate clients start when the attackers have taken their connections.
     tokio::time::sleep(Duration::from_secs(2)).await;
     let lost = Arc::new(AtomicBool::new(false));
     // The server must run until the closed connections are counted.
@@ -135,7 +135,7 @@ pub(super) async fn measure(common: &Common) -> Result<ConnectionFlood, Failure>
     })
 }
 
-/// Starts the real clients, one of each kind. `lost` becomes true if one of them sees a lost node.
+/// Starts the legitimate clients, one of each kind. `lost` becomes true if one of them sees a lost node.
 fn start_clients(
     secured: &Arc<SecureCluster>,
     web: &ServiceName,
@@ -193,7 +193,7 @@ async fn keep_connected<F: Future<Output = Result<(), ConnectionError>>>(closed:
 }
 
 /// Returns the source address of the attack with this number. Twenty addresses share the attacks, as a few machines with many connections
-/// each would. None is the address of the real clients: before a handshake ends, a listener has nothing else to tell them apart by.
+/// each would. None is the address of the legitimate clients: before a handshake ends, a listener has nothing else to tell them apart by.
 const fn attacker(number: usize) -> Ipv4Addr {
     Ipv4Addr::new(127, 66, 0, 1 + (number % 20) as u8)
 }

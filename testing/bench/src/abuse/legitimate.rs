@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 use crate::Failure;
 use crate::server_group::client_of;
 
-/// The results of all requests of one kind that real clients sent.
+/// The results of all requests of one kind that legitimate clients sent.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct RequestStats {
     pub(super) requests: usize,

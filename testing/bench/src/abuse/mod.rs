@@ -23,7 +23,7 @@ use crate::random::Random;
 use crate::server_group::ServerGroup;
 use crate::{Common, Failure};
 
-/// The reactions of three servers.
+/// The results for three servers.
 #[derive(Debug, Serialize)]
 pub(crate) struct Abuse {
     name: &'static str,
@@ -43,7 +43,7 @@ pub(crate) struct Abuse {
     memory_after_mib: Vec<f64>,
     /// The largest allowed growth between the two.
     memory_bound_mib: f64,
-    /// The requests of real clients meanwhile; goal: none fails.
+    /// The requests of legitimate clients meanwhile; goal: none fails.
     clients: BTreeMap<&'static str, RequestStats>,
     /// The reactions of a server with TLS to broken handshakes and unknown certificates.
     certificates: Certificates,
@@ -68,7 +68,7 @@ impl Abuse {
 
 /// The number of concurrent attacks.
 const CONCURRENCY: usize = 64;
-/// The memory in MiB by which a server may grow: for what the allocator keeps, and for the state that the real clients
+/// The memory in MiB by which a server may grow: for what the allocator keeps, and for the state that the legitimate clients
 /// wrote.
 const MAX_GROWTH_MIB: f64 = 32.0;
 
@@ -152,7 +152,7 @@ async fn attack_all(
         let outcome = match outcome {
             Outcome::Responded(status) => status.to_string(),
             Outcome::Closed => "ended".into(),
-            Outcome::NoResponse => "not answered".into(),
+            Outcome::NoResponse => "no response".into(),
             Outcome::NotConnected => "not connected".into(),
         };
         *families.entry(family).or_default().entry(outcome).or_default() += 1;

@@ -55,7 +55,7 @@ impl Host {
     }
 
     /// Checks that the profile, the running system and the boot default are each one of `systems`, and that the store
-    /// has the whole closure of the first two, unchanged. Returns a description of the first fault.
+    /// has the whole closure of the first two, unchanged. Returns a description of the first error.
     pub(super) fn fault(&self, systems: &[&Path]) -> Result<Option<String>, Failure> {
         let links = match self.links() {
             Ok(links) => links,

@@ -150,7 +150,7 @@ impl Attempt<'_> {
         Ok(agent)
     }
 
-    /// Returns the present step of this attempt, if it has begun.
+    /// Returns the current step of this attempt, if it has begun.
     fn step(&self) -> Option<String> {
         let record = fs::read(self.host.path("data/activation.json")).ok()?;
         let record: Value = serde_json::from_slice(&record).ok()?;

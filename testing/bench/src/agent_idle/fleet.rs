@@ -39,7 +39,7 @@ pub(crate) struct IdleFleetArguments {
     /// Number of nodes; a tenth of them has two replicas each
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u32).range(10..=64))]
     nodes: u32,
-    /// Number of turns
+    /// Number of rounds
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..))]
     runs: u32,
     /// Length of each measurement, in seconds; some work is done once a minute

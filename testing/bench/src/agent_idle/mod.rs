@@ -17,9 +17,9 @@ use crate::{Common, Failure};
 /// The cost of agents that have nothing to do.
 #[derive(Debug, Serialize)]
 pub(crate) struct AgentIdle {
-    /// The figure's name.
+    /// The benchmark's name.
     name: &'static str,
-    /// The measurement, in words.
+    /// A description of what is measured.
     measures: &'static str,
     /// The length of the measurement.
     seconds: u64,
@@ -39,7 +39,7 @@ pub(crate) struct AgentIdle {
     goal_cpu_percent: f64,
     /// True if the limit is kept.
     met: bool,
-    /// The machine of the measurement.
+    /// The machine that ran the benchmark.
     machine: Machine,
 }
 
@@ -74,7 +74,7 @@ pub(crate) async fn measure(common: &Common, seconds: u64, serf: bool) -> Result
     pids.extend(group.iter().flat_map(serf::SerfGroup::pids));
     let look = || pids.iter().map(|pid| Usage::of(*pid)).collect::<Result<Vec<_>, _>>();
     let baseline = WakeupBaseline::start()?;
-    // The cost of starting is not part of the figure.
+    // The cost of starting is not measured.
     tokio::time::sleep(Duration::from_secs(5)).await;
     let before = look()?;
     let baseline_cpu = baseline.time()?;

@@ -5,12 +5,12 @@ use serde::Serialize;
 
 use crate::Failure;
 
-/// The resources that a process has used since its start, and its present memory.
+/// The resources that a process has used since its start, and its current memory.
 #[derive(Debug)]
 pub(super) struct Usage {
-    /// The CPU time of all its threads, also of those that have ended.
+    /// The CPU time of all its threads, also of those that have exited.
     nanoseconds: u64,
-    /// The number of times that its present threads gave up the CPU to wait, so the number of wake-ups.
+    /// The number of times that its current threads gave up the CPU to wait, so the number of wake-ups.
     switches: u64,
     resident_mib: f64,
     anonymous_mib: f64,
@@ -33,7 +33,7 @@ impl Usage {
         let nanoseconds = process_time(pid)?;
         let mut switches = 0;
         for task in fs::read_dir(format!("/proc/{pid}/task"))? {
-            // A thread may have ended meanwhile.
+            // A thread may have exited meanwhile.
             let status = fs::read_to_string(task?.path().join("status")).unwrap_or_default();
             switches += field(&status, "voluntary_ctxt_switches:");
         }

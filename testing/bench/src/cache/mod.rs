@@ -1,4 +1,4 @@
-//! The figures of the Nix binary cache.
+//! Benchmarks of the Nix binary cache.
 
 mod client;
 mod fan_out;

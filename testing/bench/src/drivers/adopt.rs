@@ -17,7 +17,7 @@ use crate::{Common, Failure};
 /// The time after a takeover in which a wrong restart would show.
 const AFTERMATH: Duration = Duration::from_secs(5);
 
-/// The sizes of the measurement.
+/// The benchmark's parameters.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct AdoptArguments {
     /// Number of restarts of the agent
@@ -39,9 +39,9 @@ pub(crate) struct AdoptArguments {
 /// Restarts of an agent whose replicas keep running.
 #[derive(Debug, Serialize)]
 pub(crate) struct Adopt {
-    /// The figure's name.
+    /// The benchmark's name.
     name: &'static str,
-    /// The measurement, in words.
+    /// A description of what is measured.
     measures: &'static str,
     /// The number of all replicas, and of the containers and microVMs among them.
     replicas: u32,
@@ -49,11 +49,11 @@ pub(crate) struct Adopt {
     microvms: u32,
     /// The times of the takeovers.
     takeover: TimeStatistics,
-    /// The number of replicas whose first run has ended; the goal is none.
+    /// The number of replicas whose first run has exited; the goal is none.
     restarted: usize,
     /// True if both goals are reached.
     met: bool,
-    /// The machine of the measurement.
+    /// The machine that ran the benchmark.
     machine: Machine,
 }
 

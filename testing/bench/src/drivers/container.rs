@@ -23,7 +23,7 @@ const BUSYBOX_NIX: &str = r#"derivation {
 }
 "#;
 
-/// The sizes of the measurement.
+/// The benchmark's parameters.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct ContainerArguments {
     /// Number of starts of each kind
@@ -40,9 +40,9 @@ pub(crate) struct ContainerArguments {
 /// Container start latency and exit detection.
 #[derive(Debug, Serialize)]
 pub(crate) struct ContainerStart {
-    /// The figure's name.
+    /// The benchmark's name.
     name: &'static str,
-    /// The measurement, in words.
+    /// A description of what is measured.
     measures: &'static str,
     /// The number of starts of each kind.
     runs: u32,
@@ -63,7 +63,7 @@ pub(crate) struct ContainerStart {
     closure_images: usize,
     /// True if all goals are reached.
     met: bool,
-    /// The machine of the measurement.
+    /// The machine that ran the benchmark.
     machine: Machine,
 }
 

@@ -14,7 +14,7 @@ use crate::{Common, Failure};
 const QEMU: &str = "qemu-system-x86_64";
 const GOAL_VMM_START_MS: f64 = 20.0;
 
-/// The options of all figures with microVMs.
+/// The options of all benchmarks with microVMs.
 #[derive(Debug, Clone, Args)]
 pub(super) struct Guests {
     /// Memory of each microVM, in MiB
@@ -49,7 +49,7 @@ pub(super) fn sleeping_guest(from_snapshot: bool) -> String {
     format!(r#"container(archive("image.tar"), ["sleep", "100000"], isolation = "vm", boot_timeout = "10m"{snapshot})"#)
 }
 
-/// The sizes of the measurement.
+/// The benchmark's parameters.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct MicrovmArguments {
     /// Number of starts, both with and without a snapshot
@@ -65,9 +65,9 @@ pub(crate) struct MicrovmArguments {
 /// The starts of microVMs.
 #[derive(Debug, Serialize)]
 pub(crate) struct MicrovmStart {
-    /// The figure's name.
+    /// The benchmark's name.
     name: &'static str,
-    /// The measurement, in words.
+    /// A description of what is measured.
     measures: &'static str,
     /// The number of starts of each kind.
     runs: u32,
@@ -81,7 +81,7 @@ pub(crate) struct MicrovmStart {
     microvms: usize,
     /// True if the start is fast enough, and all microVMs ran at once.
     met: bool,
-    /// The machine of the measurement.
+    /// The machine that ran the benchmark.
     machine: Machine,
 }
 

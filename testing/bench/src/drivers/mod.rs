@@ -1,4 +1,4 @@
-//! The figures of containers and microVMs. Most times come from the records in the replicas' directories, so they contain
+//! Benchmarks of containers and microVMs. Most times come from the records in the replicas' directories, so they contain
 //! no delay of the control plane.
 
 mod adopt;
@@ -13,7 +13,7 @@ use crate::{Common, Failure, print};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum DriverBenchmark {
-    /// Starts and ends of containers: goals a median at most 20 ms above `podman run -d`, each exit among 200 known
+    /// Starts and exits of containers: goals a median at most 20 ms above `podman run -d`, each exit among 200 known
     /// within 300 ms, and a closure started in 0.5 s without an image. Needs `podman`, `nix` and a static BusyBox
     ContainerStart(container::ContainerArguments),
     /// Starts of microVMs: goals a median of 20 ms from the agent's decision to QEMU's start, and 50 at once on one

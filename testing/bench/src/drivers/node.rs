@@ -18,7 +18,7 @@ const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 /// A container that only sleeps, on the network of its node.
 pub(super) const CONTAINER: &str = r#"container(archive("image.tar"), ["sleep", "100000"], network = "host")"#;
 
-/// Returns a directory for the declaration, with the image `image.tar`. The users of services can enter it.
+/// Returns a directory for the config, with the image `image.tar`. The users of services can enter it.
 pub(super) fn workspace() -> Result<TempDir, Failure> {
     let directory = tempfile::tempdir()?;
     fs::set_permissions(directory.path(), fs::Permissions::from_mode(0o755))?;
@@ -33,7 +33,7 @@ pub(super) struct Node {
     workspace: TempDir,
     /// The agent's data directory.
     pub(super) data: PathBuf,
-    /// The declaration of each service, by name.
+    /// The config of each service, by name.
     services: BTreeMap<&'static str, String>,
 }
 

@@ -30,7 +30,7 @@ pub(crate) struct FailoverArguments {
     stalls: usize,
 }
 
-/// The figures of failover.
+/// Benchmarks of failover.
 #[derive(Debug, Serialize)]
 pub(crate) struct Failover {
     #[serde(flatten)]

@@ -46,7 +46,7 @@ pub(crate) struct Machines {
     evaluations: Option<[usize; 2]>,
     /// Seed generation, compared with `ssh-keygen`, `mformat` and `mcopy`.
     seeds: Throughput,
-    /// Boots that get all four files of cloud-init, each over a new connection, beside `python3 -m http.server`.
+    /// Boots that get all four files of cloud-init, each over a new connection, compared with `python3 -m http.server`.
     boots: Throughput,
     /// The time from the start of `icefield machine join` on a machine that has never joined until its node is ready.
     join: TimeStatistics,

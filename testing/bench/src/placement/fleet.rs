@@ -20,7 +20,7 @@ impl InitialFleet {
         self.services.insert(name, vec![Demand::whole(service)]);
     }
 
-    /// Returns the number of wanted replicas of all services.
+    /// Returns the number of desired replicas of all services.
     pub(crate) fn wanted(&self) -> u64 {
         self.services.values().flatten().map(|demand| demand.indexes.len() as u64).sum()
     }

@@ -24,7 +24,7 @@ const CHECKED: u32 = 20;
 /// The results for a large fleet: initial placement, and then small changes.
 #[derive(Debug, Serialize)]
 pub(crate) struct Large {
-    /// The figure's name.
+    /// The benchmark's name.
     name: &'static str,
     /// The kind of fleet.
     shape: &'static str,
@@ -34,11 +34,11 @@ pub(crate) struct Large {
     replicas: u64,
     services: usize,
     seed: u64,
-    /// The number of times that everything was placed from nothing.
+    /// The number of times that everything was placed from scratch.
     runs: usize,
     /// `placed` divided by `seconds`.
     replicas_per_second: f64,
-    /// The number of replicas that were placed from nothing.
+    /// The number of replicas that were placed from scratch.
     placed: u64,
     /// The number of replicas that were not placed.
     unplaced: usize,
@@ -52,7 +52,7 @@ pub(crate) struct Large {
     seconds_of_runs: Vec<f64>,
     /// The time for giving the engine all its input.
     feed_seconds: f64,
-    /// The time for telling the engine that its decision was carried out.
+    /// The time for telling the engine that its decision was applied.
     accept_seconds: f64,
     /// The time for checking the placement.
     check_seconds: f64,
@@ -64,12 +64,12 @@ pub(crate) struct Large {
     node_lost: TimeStatistics,
     /// The number of replicas that had to be placed again for all lost nodes together.
     node_lost_replicas: u64,
-    /// The time for telling the engine that this was carried out.
+    /// The time for telling the engine that this was applied.
     node_lost_accept_p99_ms: f64,
     /// The time from telling the engine that a service has 100 replicas more or less until it has decided on the
     /// changes.
     service_scaled: TimeStatistics,
-    /// The time for telling the engine that this was carried out.
+    /// The time for telling the engine that this was applied.
     service_scaled_accept_p99_ms: f64,
     /// The violations of hard rules: after everything was placed, after every twentieth lost node, and after all
     /// changes.
@@ -78,7 +78,7 @@ pub(crate) struct Large {
     first_violations: Vec<String>,
     /// True if every goal is met, everything is placed, and there are no violations.
     met: bool,
-    /// The machine of the measurement.
+    /// The machine that ran the benchmark.
     machine: Machine,
 }
 

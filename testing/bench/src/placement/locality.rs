@@ -14,7 +14,7 @@ use crate::random::Random;
 
 /// The goal for the reduction of the traffic between nodes, in percent.
 const GOAL: f64 = 60.0;
-/// The CPU time of a node, in thousandths of a core.
+/// The CPU time of a node, in millicores.
 const NODE_CPU: u64 = 16_000;
 /// The part of the fleet's CPU time that the replicas need, in percent.
 const LOAD: u64 = 70;
@@ -109,7 +109,7 @@ pub(crate) fn measure_locality(arguments: &LocalityArguments) -> LocalityReport 
     }
 }
 
-/// Makes the groups. Each service calls one or two earlier ones of its group, and one in five also calls another group a
+/// Generates the groups. Each service calls one or two earlier ones of its group, and one in five also calls another group a
 /// little. The replicas of a service must be on different nodes, and should be in different zones.
 fn fleet(arguments: &LocalityArguments) -> InitialFleet {
     let mut random = Random::new(arguments.seed);
@@ -157,7 +157,7 @@ fn engine(fleet: &InitialFleet, placement: &Placement) -> Engine {
     engine
 }
 
-/// Returns `placement` with the changes carried out.
+/// Returns `placement` with the changes applied.
 fn after(placement: &Placement, changes: Vec<Change>) -> Placement {
     let mut placement = placement.clone();
     for change in changes {

@@ -16,7 +16,7 @@ const NODE_SIZES: [u64; 3] = [1, 2, 4];
 const RACKS: u32 = 40;
 const NAMESPACES: u32 = 10;
 
-/// Makes the fleet. The nodes are as large as the services need.
+/// Generates the fleet. The nodes are as large as the services need.
 pub(super) fn fleet(sizes: &Sizes) -> InitialFleet {
     let mut random = Random::new(sizes.seed);
     let mut fleet = InitialFleet::default();

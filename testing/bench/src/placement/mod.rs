@@ -59,7 +59,7 @@ pub(crate) fn measure_shape(arguments: &PlacementArguments, shape: Shape) -> Res
     let replicas = arguments.replicas.unwrap_or_else(|| shape.replicas(nodes));
     let sizes = Sizes { nodes, replicas, services: arguments.services, seed: arguments.seed };
     let runs = (0..arguments.runs.unwrap_or(5)).map(|_| shape.run(&sizes)).collect();
-    // Comes last, so that the checker's effect on caches and memory is not part of the figure.
+    // Comes last, so that the checker's effect on caches and memory is not measured.
     let inspection = shape.inspect(&sizes);
     ShapeReport::new(shape, &sizes, runs, inspection.as_ref()).ok_or_else(|| "nothing was run".into())
 }

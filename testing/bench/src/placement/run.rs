@@ -9,13 +9,13 @@ use super::timed_engine::{TimedEngine, Timings};
 /// The results of running a shape once.
 #[derive(Debug)]
 pub(crate) struct ShapeRun {
-    /// The number of nodes that are not lost at the end. `replicas` and `services` count what is wanted then.
+    /// The number of nodes that are not lost at the end. `replicas` and `services` count what is desired then.
     pub(crate) nodes: u64,
     pub(crate) replicas: u64,
     pub(crate) services: u64,
     /// The number of replicas that were placed while the time was measured.
     pub(crate) placed: u64,
-    /// The number of wanted replicas that are not placed at the end.
+    /// The number of desired replicas that are not placed at the end.
     pub(crate) unplaced: u64,
     /// The number of unschedulable replicas, which are expected to stay unplaced.
     pub(crate) impossible: u64,

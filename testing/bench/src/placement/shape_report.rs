@@ -11,7 +11,7 @@ use crate::machine::Machine;
 /// The speed at which a shape is placed. Numbers are those of the median run, unless they are said to be of all runs.
 #[derive(Debug, Serialize)]
 pub(crate) struct ShapeReport {
-    /// The figure's name.
+    /// The benchmark's name.
     name: &'static str,
     /// The shape's name.
     shape: &'static str,
@@ -19,7 +19,7 @@ pub(crate) struct ShapeReport {
     measures: &'static str,
     /// The number of nodes at the end.
     nodes: u64,
-    /// The number of wanted replicas at the end.
+    /// The number of desired replicas at the end.
     replicas: u64,
     /// The number of their services.
     services: u64,
@@ -37,7 +37,7 @@ pub(crate) struct ShapeReport {
     deterministic: bool,
     /// The number of replicas placed while the time was measured. A replica that was placed twice counts twice.
     placed: u64,
-    /// The number of wanted replicas that are not placed at the end.
+    /// The number of desired replicas that are not placed at the end.
     unplaced: u64,
     /// The number of replicas that cannot be placed at all.
     expected_unplaced: u64,
@@ -52,7 +52,7 @@ pub(crate) struct ShapeReport {
     /// The CPU time for deciding. It is less than `solve_seconds` if other programs use the machine, and more if
     /// the engine uses several cores.
     solve_cpu_seconds: f64,
-    /// The time for telling the engine that its decisions were carried out.
+    /// The time for telling the engine that its decisions were applied.
     accept_seconds: f64,
     /// The time for checking the final placement.
     check_seconds: f64,
@@ -66,7 +66,7 @@ pub(crate) struct ShapeReport {
     /// Numbers that only this shape has.
     #[serde(flatten)]
     more: BTreeMap<&'static str, u64>,
-    /// The machine of the measurement.
+    /// The machine that ran the benchmark.
     machine: Machine,
 }
 

@@ -30,7 +30,7 @@ pub(crate) struct Timings {
     pub(crate) solve: Duration,
     /// The CPU time for deciding.
     pub(crate) solve_cpu: Duration,
-    /// The time for telling the engine that its decision was carried out.
+    /// The time for telling the engine that its decision was applied.
     pub(crate) accept: Duration,
     /// The number of replicas that had no node and were placed.
     pub(crate) placed: u64,
@@ -107,7 +107,7 @@ impl TimedEngine {
         self.set_service(name, vec![demand]);
     }
 
-    /// Lets the engine decide, and tells it that the decision was carried out.
+    /// Lets the engine decide, and tells it that the decision was applied.
     pub(crate) fn solve(&mut self) {
         let before = cpu();
         let solution = time(&mut self.timings.solve, || self.engine.solve());
@@ -156,12 +156,12 @@ impl TimedEngine {
         hasher.finish()
     }
 
-    /// Returns the wanted replicas that are not placed.
+    /// Returns the desired replicas that are not placed.
     pub(crate) fn unplaced(&self) -> &[Unplaced] {
         &self.unplaced
     }
 
-    /// Checks the present placement. `cold` is true if every replica was placed in one go.
+    /// Checks the current placement. `cold` is true if every replica was placed in one go.
     pub(crate) fn check(&mut self, cold: bool) {
         let InitialFleet { hosts, services, quotas } = &self.fleet;
         let placement = &self.placement;

@@ -55,7 +55,7 @@ pub(super) fn measure(user: &GitUser, url: &str, processes: [u32; 2], megabytes:
     Ok(LargePush { megabytes, push_seconds: took?.as_secs_f64(), server_mib, all_mib, met: all_mib <= GOAL })
 }
 
-/// Returns the proportional set size of a process in MiB; 0 if it has ended.
+/// Returns the proportional set size of a process in MiB; 0 if it has exited.
 fn proportional_mib(process: u32) -> f64 {
     let text = fs::read_to_string(format!("/proc/{process}/smaps_rollup")).unwrap_or_default();
     let kibibytes =

@@ -49,7 +49,7 @@ pub(crate) struct Pushes {
     large: LargePush,
     /// The size in bytes of a pack with 10^10 files.
     bomb_bytes: usize,
-    /// The time from sending that pack to its refusal.
+    /// The time from sending that pack to its rejection.
     bomb: TimeStatistics,
     machine: Machine,
 }

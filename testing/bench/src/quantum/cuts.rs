@@ -35,7 +35,7 @@ const GOALS: [CutGoal; 2] = [
 pub(crate) struct CutsReport {
     name: &'static str,
     graphs: Vec<GraphCuts>,
-    /// The machine of the measurement.
+    /// The machine that ran the benchmark.
     machine: Machine,
 }
 
@@ -84,7 +84,7 @@ struct CutGraph {
     model: Ising,
 }
 
-/// Runs each solver `runs` times on each file, in turns and on one thread. A file's name says which graph it is.
+/// Runs each solver `runs` times on each file, alternately and on one thread. A file's name says which graph it is.
 pub(crate) fn measure_cuts(files: &[PathBuf], runs: u32) -> Result<CutsReport, Failure> {
     if runs == 0 {
         return Err("the number of runs is 0; give at least 1".into());
@@ -102,7 +102,7 @@ fn read(file: &Path) -> Result<(CutGoal, CutGraph), Failure> {
     Ok((goal, CutGraph::parse(&fs::read_to_string(file)?)?))
 }
 
-/// Returns the solvers, with settings that were tuned on these two graphs, with another seed than those of the figure.
+/// Returns the solvers, with settings that were tuned on these two graphs, with another seed than those of the benchmark.
 fn samplers(steps: u32) -> [(&'static str, Box<dyn Sampler>); 3] {
     let discrete =
         SimulatedBifurcation { dynamics: Dynamics::Discrete, steps, time_step: 0.8, strength: 0.7, heating: 0.0 };
@@ -202,7 +202,7 @@ impl CutGraph {
     }
 }
 
-/// Reads a line of exactly `N` whole numbers.
+/// Reads a line of exactly `N` integers.
 fn numbers<const N: usize>(line: &str) -> Option<[i32; N]> {
     let numbers: Vec<i32> = line.split_whitespace().map(|word| word.parse().ok()).collect::<Option<_>>()?;
     numbers.try_into().ok()

@@ -36,7 +36,7 @@ pub(crate) struct LayoutsReport {
     /// The CPU time of each solver for each problem, on one thread.
     seconds: f64,
     problems: Vec<ProblemLayouts>,
-    /// The machine of the measurement.
+    /// The machine that ran the benchmark.
     machine: Machine,
 }
 
@@ -145,7 +145,7 @@ impl LayoutCase {
     }
 }
 
-/// Makes services of 1 to 5 replicas, each of which calls two of the eight before it, on equal nodes in two zones.
+/// Generates services of 1 to 5 replicas, each of which calls two of the eight before it, on equal nodes in two zones.
 fn generate(replicas: usize, nodes: usize, seed: u64) -> LayoutCase {
     let mut random = Random::new(seed);
     let resource = Resource { transient: false, load_weight: 0, fills: true };

@@ -1,4 +1,4 @@
-//! The figures of quantum circuits, and of the Ising solvers.
+//! Benchmarks of quantum circuits, and of the Ising solvers.
 
 mod circuits;
 mod cuts;
@@ -32,10 +32,10 @@ pub(crate) struct QuantumArguments {
     /// Number of runs of each circuit and placement problem
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     runs: u32,
-    /// The directory of QASMBench; without it, that part is left out
+    /// The directory of QASMBench; without it, that part is skipped
     #[arg(long, value_name = "DIR")]
     qasmbench: Option<PathBuf>,
-    /// The files G43 and G22 of the G-set; without them, that part is left out
+    /// The files G43 and G22 of the G-set; without them, that part is skipped
     #[arg(long, value_name = "FILE", num_args = 1..)]
     graphs: Vec<PathBuf>,
     /// Number of runs on each graph

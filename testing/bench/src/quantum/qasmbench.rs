@@ -18,9 +18,9 @@ const MAX_QUBITS: usize = 20;
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Agreement {
     files: usize,
-    /// The files that are read only with `--lenient`, each with its first fault.
+    /// The files that are read only with `--lenient`, each with its first error.
     lenient: BTreeMap<String, String>,
-    /// The files that are not read, each with its fault.
+    /// The files that are not read, each with its error.
     refused: BTreeMap<String, String>,
     /// The number of files with up to 20 qubits. Their counts are compared, with a tolerance of five standard deviations.
     compared: usize,

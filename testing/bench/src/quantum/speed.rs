@@ -24,7 +24,7 @@ pub(super) struct CircuitTimes {
     met: bool,
 }
 
-/// Runs each circuit on all simulators in turns.
+/// Runs each circuit on all simulators alternately.
 pub(super) fn compare(python: &Path, sizes: &[u32], runs: u32) -> Result<Vec<CircuitTimes>, Failure> {
     let directory = tempfile::tempdir()?;
     let path = directory.path().join("circuit.qasm");

@@ -35,7 +35,7 @@ pub(crate) struct RaftWrites {
 
 /// Measures Icefield and etcd in turn. Each measurement takes the time `each`.
 ///
-/// Each client has its own connection to the leader and one write under way: for Icefield a note of 256 bytes, for etcd
+/// Each client has its own connection to the leader and one write in flight: for Icefield a note of 256 bytes, for etcd
 /// a put of the same size. All members are on loopback and write to the same disk, and each waits for it (fsync).
 pub(crate) async fn measure(
     common: &Common,

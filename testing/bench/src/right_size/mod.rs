@@ -38,7 +38,8 @@ pub(crate) struct RightSize {
     traces: Option<Vec<traces::TraceResults>>,
     planetlab: Option<Vec<planetlab::PairResults>>,
     failures: Option<failures::FailureRuns>,
-    /// The time to find the sizes of 10,000 services with three replicas each, and a move against overload, from two days that were read before.
+    /// The time to find the sizes of 10,000 services with three replicas each, and a move against overload, from two days that were read
+    /// before.
     sizes_ms: f64,
     /// The slowest of 100 steps for 10,000 services, each with a forecast.
     decide_ms: f64,

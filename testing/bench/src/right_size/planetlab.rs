@@ -186,7 +186,8 @@ impl Pair {
         }
     }
 
-    /// Runs the judged day as the leader would: it learns from the last 24 hours, sizes grow into free room, and machines leave nodes that
+    /// Runs the judged day as the leader would: it learns from the last 24 hours, sizes grow into free capacity, and machines leave nodes
+    /// that
     /// are likely to be overloaded.
     fn adapt(&self, margin: f32) -> Totals {
         let sizes = self.sizes(margin);
@@ -245,7 +246,7 @@ impl SizedFleet {
         }
     }
 
-    /// Makes the best move to a node with room. Returns false if none is worth it.
+    /// Generates the best move to a node with capacity. Returns false if none is worth it.
     fn relieve(&mut self, loads: &[Load]) -> bool {
         let loaded = |machines: &Vec<usize>| LoadedNode::new(Cpu::from_millis(NODE), machines.clone());
         let nodes: Vec<LoadedNode> = self.nodes.iter().map(loaded).collect();
@@ -261,7 +262,8 @@ impl SizedFleet {
     }
 }
 
-/// Puts each machine, the largest first, on the node that `choose` picks of the free room of all, or on a new one if it does not fit there.
+/// Puts each machine, the largest first, on the node that `choose` picks of the free capacity of all, or on a new one if it does not fit
+/// there.
 fn pack(sizes: &[u64], nodes: usize, choose: impl Fn(&[u64], u64) -> Option<usize>) -> Vec<Vec<usize>> {
     let mut room = vec![NODE; nodes];
     let mut machines = vec![Vec::new(); nodes];

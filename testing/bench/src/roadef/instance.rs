@@ -33,7 +33,7 @@ pub(super) struct RoadefMachine {
 
 #[derive(Debug)]
 pub(super) struct Service {
-    /// The least number of locations that its processes must be in.
+    /// The minimum number of locations that its processes must be in.
     pub(super) spread: u32,
     /// The services that it depends on. Each of its neighbourhoods must have a process of them.
     pub(super) needs: Vec<u32>,

@@ -8,7 +8,7 @@ use icefield_spec::{Affinity, Amount, Bytes, Cpu, Layout, Name, ReplicaIndex, Re
 use super::instance::Instance;
 
 /// Translates an instance into the engine's terms: a machine becomes a node, a process a replica, a conflict at most
-/// one replica per node, a spread a least number of domains of the label `location`, a dependency `affinity` in a
+/// one replica per node, a spread a minimum number of domains of the label `location`, a dependency `affinity` in a
 /// domain of the label `neighbourhood`, and a safety capacity a reserve whose use costs.
 pub(super) fn engine(instance: &Instance, initial: &[u32]) -> Engine {
     let mut engine = Engine::new();

@@ -10,7 +10,7 @@ use crate::{Common, Failure};
 /// The longest time that a step of the rollout may take, in milliseconds.
 const DEADLINE: Millis = Millis::new(4_000);
 
-/// Returns the declaration of a version that is healthy or of one that never is. Only the fixed result of its health
+/// Returns the config of a version that is healthy or of one that never is. Only the fixed result of its health
 /// check decides that.
 fn file(version: &str, good: bool) -> String {
     let check = if good { "true" } else { "false" };

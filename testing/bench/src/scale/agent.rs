@@ -31,7 +31,7 @@ pub(super) struct Agent {
     credential: Option<Credential>,
     fleet: Arc<SimulatedFleet>,
     memory: Mutex<AgentMemory>,
-    /// The number of the present report. It rises with each change.
+    /// The number of the current report. It rises with each change.
     changed: watch::Sender<u64>,
 }
 

@@ -9,7 +9,7 @@ use super::{SETTLE_TIME, ScaleRun, allow_connections, apply, spec};
 use crate::machine::Machine;
 use crate::{Common, Failure, kubernetes_scheduler};
 
-/// The size of the fleet, and the number of turns.
+/// The size of the fleet, and the number of rounds.
 #[derive(Debug, Clone, Copy, clap::Args)]
 pub(crate) struct KubernetesArguments {
     /// Number of nodes
@@ -18,7 +18,7 @@ pub(crate) struct KubernetesArguments {
     /// Number of replicas, in services of 500 that have at most one on a node
     #[arg(long, default_value_t = 5_000)]
     replicas: u32,
-    /// Number of turns
+    /// Number of rounds
     #[arg(long, default_value_t = 3)]
     runs: usize,
     /// API rate limit of kube-scheduler, in requests per second; its default is 50

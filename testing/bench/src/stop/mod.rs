@@ -33,7 +33,7 @@ pub(crate) struct Stop {
     machine: Machine,
 }
 
-/// Returns the declaration of a version. Each program is the child of a shell, which does not pass signals on.
+/// Returns the config of a version. Each program is the child of a shell, which does not pass signals on.
 fn declare(version: &str, replicas: u32) -> Result<String, Failure> {
     let own = std::env::current_exe()?;
     let command = format!("'{}' stop-server $PORT_HTTP; true # {version}", own.display());

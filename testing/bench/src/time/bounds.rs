@@ -31,7 +31,7 @@ struct ClockScenario {
     ahead: f64,
     /// The servers, with their errors against the true time.
     servers: Vec<ServerFaults>,
-    /// The parts per million by which the true time gains in the second half, when the servers are silent; 0 if they never are.
+    /// The parts per million by which the true time gains in the second half, when the servers are unreachable; 0 if they never are.
     holdover_ppm: f64,
 }
 

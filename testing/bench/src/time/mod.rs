@@ -1,4 +1,4 @@
-//! The figures of clocks and of time-sensitive networks.
+//! Benchmarks of clocks and of time-sensitive networks.
 
 mod bounds;
 mod schedules;

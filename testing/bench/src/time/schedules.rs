@@ -1,4 +1,4 @@
-//! The search for gate schedules: alone, and in turns with the methods of tsnkit.
+//! The search for gate schedules: alone, and alternating with the methods of tsnkit.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader};

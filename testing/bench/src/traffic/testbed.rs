@@ -21,7 +21,7 @@ pub(super) const SERVICE_PORT: u16 = 9_000;
 pub(super) const CLIENT: u16 = 1;
 pub(super) const SERVICE: u16 = 2;
 
-/// Two hosts with a service that answers with 1 kB.
+/// Two hosts with a service that responds with 1 kB.
 pub(super) struct Testbed {
     processes: Processes,
     pub(super) hosts: Hosts,
@@ -37,7 +37,7 @@ pub(super) fn nginx(inside: &str) -> String {
     )
 }
 
-/// Returns the server of nginx that answers with 1 kB.
+/// Returns the server of nginx that responds with 1 kB.
 pub(super) fn kilobyte(listen: &str) -> String {
     nginx(&format!("server {{ listen {listen} backlog=4096; return 200 {}; }}", "x".repeat(1_000)))
 }
@@ -89,7 +89,7 @@ impl Testbed {
         command
     }
 
-    /// Starts a program, and waits until its host answers at `port`. Returns its process id.
+    /// Starts a program, and waits until its host answers at `port`. Returns its PID.
     pub(super) fn start(&mut self, place: (u16, u8), words: &[&str], port: u16) -> Result<u32, Failure> {
         let log = self.directory.path().join("errors");
         let child = self.command(place, words).stdout(Stdio::null()).stderr(File::create(&log)?).spawn()?;

@@ -1,7 +1,7 @@
 //! Finds the errors of a placement from the public inputs alone. It shares no code with the engine, so that it does
 //! not repeat the engine's errors.
 //!
-//! A demand's rules on its own replicas (labels, taints, sizes, ports, ties, other services nearby) hold for those
+//! A demand's rules on its own replicas (labels, taints, sizes, ports, pins, other services nearby) hold for those
 //! replicas. Rules that count a service's replicas (a spread, one per node) hold for all replicas of the service,
 //! whichever demand declares them.
 
@@ -31,7 +31,7 @@ pub(crate) struct Case<'a> {
     pub(crate) quotas: &'a BTreeMap<Name, Quota>,
     /// The node and the ports of every placed replica.
     pub(crate) placement: &'a Placement,
-    /// The replicas that the engine reports as not placeable.
+    /// The replicas that the engine reports as unschedulable.
     pub(crate) unplaced: &'a [Unplaced],
     /// True if nothing was placed before. Only then are the rules checked that hold for new replicas alone: a cordoned
     /// node takes none, and a spread has a largest skew.

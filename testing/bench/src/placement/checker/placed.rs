@@ -6,7 +6,7 @@ use icefield_spec::{Name, ReplicaIndex, ServiceName};
 
 use super::{Case, Violations};
 
-/// Every placed replica that is wanted and whose node exists.
+/// Every placed replica that is desired and whose node exists.
 pub(super) struct PlacedReplicas<'a> {
     /// The nodes. Elsewhere they are named by their index in this list.
     pub(super) hosts: Vec<&'a Host>,
@@ -26,7 +26,7 @@ pub(super) struct Replica<'a> {
     pub(super) at: &'a Assignment,
 }
 
-/// A wanted service.
+/// A desired service.
 pub(super) struct DesiredService<'a> {
     pub(super) name: &'a ServiceName,
     pub(super) demands: &'a [Demand],
@@ -51,7 +51,7 @@ pub(super) fn locate<'a>(case: &Case<'a>, violations: &mut Violations) -> Placed
     let mut unplaced = unplaced(case, violations);
     for name in case.placement.services().filter(|name| !case.services.contains_key(*name)) {
         for (index, _) in case.placement.service(name.as_str()) {
-            violations.report(|| format!("{name}/{index} is placed but not wanted"));
+            violations.report(|| format!("{name}/{index} is placed but not desired"));
         }
     }
     for (name, demands) in case.services {
@@ -62,12 +62,12 @@ pub(super) fn locate<'a>(case: &Case<'a>, violations: &mut Violations) -> Placed
         let mut placed = 0;
         for (index, at) in case.placement.service(name.as_str()) {
             let Some(demand) = wanted.remove(&index) else {
-                violations.report(|| format!("{name}/{index} is placed but not wanted"));
+                violations.report(|| format!("{name}/{index} is placed but not desired"));
                 continue;
             };
             placed += 1;
             if unplaced.remove(&index) {
-                violations.report(|| format!("{name}/{index} is placed but said to fit nowhere"));
+                violations.report(|| format!("{name}/{index} is placed but reported as unschedulable"));
             }
             match numbers.get(&at.node) {
                 Some(host) => replicas.push(Replica { service: name, index, demand, host: *host, at }),
@@ -75,29 +75,29 @@ pub(super) fn locate<'a>(case: &Case<'a>, violations: &mut Violations) -> Placed
             }
         }
         for index in wanted.keys().filter(|index| !unplaced.contains(*index)) {
-            violations.report(|| format!("{name}/{index} is placed nowhere and nothing is said of it"));
+            violations.report(|| format!("{name}/{index} is neither placed nor reported as unschedulable"));
         }
         for index in unplaced.iter().filter(|index| !wanted.contains_key(*index)) {
-            violations.report(|| format!("{name}/{index} is said to fit nowhere but is not wanted"));
+            violations.report(|| format!("{name}/{index} is reported as unschedulable but is not desired"));
         }
         services.push(DesiredService { name, demands, range: start..replicas.len(), whole: placed == count });
     }
     PlacedReplicas { hosts, replicas, services }
 }
 
-/// Returns the replicas that the engine reports as not placeable, by service.
+/// Returns the replicas that the engine reports as unschedulable, by service.
 fn unplaced<'a>(case: &Case<'a>, violations: &mut Violations) -> BTreeMap<&'a ServiceName, BTreeSet<ReplicaIndex>> {
     let mut unplaced: BTreeMap<&ServiceName, BTreeSet<ReplicaIndex>> = BTreeMap::new();
     for reported in case.unplaced {
         let id = &reported.replica;
         if !unplaced.entry(&id.service).or_default().insert(id.index) {
-            violations.report(|| format!("{id} is said to fit nowhere twice"));
+            violations.report(|| format!("{id} is reported as unschedulable twice"));
         }
         if reported.reasons.is_empty() {
-            violations.report(|| format!("{id} is said to fit nowhere without a reason"));
+            violations.report(|| format!("{id} is reported as unschedulable without a reason"));
         }
         if !case.services.contains_key(&id.service) {
-            violations.report(|| format!("{id} is said to fit nowhere but is not wanted"));
+            violations.report(|| format!("{id} is reported as unschedulable but is not desired"));
         }
     }
     unplaced

@@ -15,7 +15,7 @@ pub(super) fn check(placed: &PlacedReplicas<'_>, violations: &mut Violations) {
             violations.report(|| format!("{}/{} on {}: {what}", replica.service, replica.index, at.node))
         };
         if at.ports.keys().ne(replica.demand.ports.keys()) {
-            report("has other ports than it asks for".into());
+            report("ports differ from its spec".into());
         }
         for (name, number) in &at.ports {
             let right = match replica.demand.ports.get(name) {
@@ -27,7 +27,7 @@ pub(super) fn check(placed: &PlacedReplicas<'_>, violations: &mut Violations) {
                 report(format!("port {name} is {number}"));
             }
             if !taken.insert((replica.host, *number)) {
-                report(format!("port {number} is another's too"));
+                report(format!("port {number} is already in use"));
             }
         }
     }

@@ -35,7 +35,7 @@ pub(super) fn check(case: &Case<'_>, placed: &PlacedReplicas<'_>, violations: &m
             report(format!("does not tolerate {taint}"));
         }
         if let Some(tie) = demand.pins.get(&replica.index).filter(|tie| *tie != node) {
-            report(format!("is tied to {tie}"));
+            report(format!("is pinned to {tie}"));
         }
     }
 }

@@ -40,7 +40,7 @@ fn one_per_node(service: &DesiredService<'_>, replicas: &[Replica<'_>], violatio
     for replica in replicas {
         if !nodes.insert(replica.host) {
             violations.report(|| {
-                format!("{}/{} is not alone of its service on {}", service.name, replica.index, replica.at.node)
+                format!("{}/{} is not the only replica of its service on {}", service.name, replica.index, replica.at.node)
             });
         }
     }

@@ -128,24 +128,24 @@ fn a_valid_placement_has_no_violations() {
 
 #[test]
 fn placed_replicas_match_desired_replicas() {
-    assert_eq!(after(|scenario| scenario.put("a/2", "n2")), ["a/2 is placed but not wanted"]);
-    assert_eq!(after(|scenario| scenario.put("b/0", "n2")), ["b/0 is placed but not wanted"]);
+    assert_eq!(after(|scenario| scenario.put("a/2", "n2")), ["a/2 is placed but not desired"]);
+    assert_eq!(after(|scenario| scenario.put("b/0", "n2")), ["b/0 is placed but not desired"]);
     assert_eq!(after(|scenario| scenario.put("a/1", "n5")), ["a/1 is on n5, which does not exist"]);
     let lost = |scenario: &mut Scenario| drop(scenario.placement.remove(&"a/1".parse().unwrap()));
-    assert_eq!(after(lost), ["a/1 is placed nowhere and nothing is said of it"]);
+    assert_eq!(after(lost), ["a/1 is neither placed nor reported as unschedulable"]);
     assert_eq!(after(|scenario| (lost(scenario), scenario.unplaced.push(nowhere("a/1"))).1), [""; 0]);
     let message = |replica| after(|scenario| scenario.unplaced.push(nowhere(replica)));
-    assert_eq!(message("a/1"), ["a/1 is placed but said to fit nowhere"]);
-    assert_eq!(message("a/2"), ["a/2 is said to fit nowhere but is not wanted"]);
-    assert_eq!(message("b/0"), ["b/0 is said to fit nowhere but is not wanted"]);
+    assert_eq!(message("a/1"), ["a/1 is placed but reported as unschedulable"]);
+    assert_eq!(message("a/2"), ["a/2 is reported as unschedulable but is not desired"]);
+    assert_eq!(message("b/0"), ["b/0 is reported as unschedulable but is not desired"]);
     let without_reason = |scenario: &mut Scenario| {
         lost(scenario);
         scenario.unplaced.push(Unplaced { reasons: Arc::default(), ..nowhere("a/1") });
     };
-    assert_eq!(after(without_reason), ["a/1 is said to fit nowhere without a reason"]);
+    assert_eq!(after(without_reason), ["a/1 is reported as unschedulable without a reason"]);
     let twice =
         |scenario: &mut Scenario| (lost(scenario), scenario.unplaced.extend([nowhere("a/1"), nowhere("a/1")])).1;
-    assert_eq!(after(twice), ["a/1 is said to fit nowhere twice"]);
+    assert_eq!(after(twice), ["a/1 is reported as unschedulable twice"]);
 }
 
 #[test]
@@ -189,7 +189,7 @@ fn labels_taints_and_pins() {
     assert_eq!(after(|scenario| drop(scenario.a().pins.insert(ReplicaIndex::new(0), name("n1")))), [""; 0]);
     assert_eq!(
         after(|scenario| drop(scenario.a().pins.insert(ReplicaIndex::new(0), name("n2")))),
-        ["a/0 on n1: is tied to n2"]
+        ["a/0 on n1: is pinned to n2"]
     );
 }
 
@@ -236,20 +236,20 @@ fn ports() {
     };
     assert_eq!(with(Port::Fixed(80), [80, 80], "n3"), [""; 0]);
     assert_eq!(with(Port::Fixed(80), [80, 81], "n3"), ["a/1 on n3: port main is 81"]);
-    assert_eq!(with(Port::Fixed(80), [80, 80], "n1"), ["a/1 on n1: port 80 is another's too"]);
+    assert_eq!(with(Port::Fixed(80), [80, 80], "n1"), ["a/1 on n1: port 80 is already in use"]);
     assert_eq!(with(Port::Dynamic, [20_000, 20_001], "n1"), [""; 0]);
-    assert_eq!(with(Port::Dynamic, [20_000, 20_000], "n1"), ["a/1 on n1: port 20000 is another's too"]);
+    assert_eq!(with(Port::Dynamic, [20_000, 20_000], "n1"), ["a/1 on n1: port 20000 is already in use"]);
     assert_eq!(with(Port::Dynamic, [20_000, 19_999], "n1"), ["a/1 on n1: port main is 19999"]);
     let missing = after(|scenario| scenario.a().ports = BTreeMap::from([(name("main"), Port::Dynamic)]));
-    assert_eq!(missing, ["a/0 on n1: has other ports than it asks for", "a/1 on n3: has other ports than it asks for"]);
-    assert_eq!(after(|scenario| scenario.port("a/0", "more", 20_000)), ["a/0 on n1: has other ports than it asks for"]);
+    assert_eq!(missing, ["a/0 on n1: ports differ from its spec", "a/1 on n3: ports differ from its spec"]);
+    assert_eq!(after(|scenario| scenario.port("a/0", "more", 20_000)), ["a/0 on n1: ports differ from its spec"]);
 }
 
 #[test]
 fn one_per_node() {
     let with = |node: &str| after(|scenario| (scenario.a().one_per_node = true, scenario.put("a/1", node)).1);
     assert_eq!(with("n2"), [""; 0]);
-    assert_eq!(with("n1"), ["a/1 is not alone of its service on n1"]);
+    assert_eq!(with("n1"), ["a/1 is not the only replica of its service on n1"]);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use super::basic;
 use crate::placement::fleet::{InitialFleet, name, service, zone};
 use crate::placement::sizes::Sizes;
 
-/// Makes services of the five kinds in turn.
+/// Generates services of the five kinds in turn.
 pub(super) fn fleet(sizes: &Sizes) -> InitialFleet {
     let mut fleet = basic::nodes(sizes);
     for (number, replicas) in (0..).zip(sizes.split_apart()) {

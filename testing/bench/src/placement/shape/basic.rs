@@ -3,12 +3,12 @@
 use crate::placement::fleet::{InitialFleet, host, name, service};
 use crate::placement::sizes::Sizes;
 
-/// The CPU that a replica needs in scheduler_perf, in thousandths of a core.
+/// The CPU that a replica needs in scheduler_perf, in millicores.
 pub(super) const CPU: u64 = 100;
 /// The memory that a replica needs in scheduler_perf, in bytes.
 pub(super) const MEMORY: u64 = 500 << 20;
 
-/// Makes equal services on equal nodes.
+/// Generates equal services on equal nodes.
 pub(super) fn fleet(sizes: &Sizes) -> InitialFleet {
     let mut fleet = nodes(sizes);
     for (number, replicas) in (0..).zip(sizes.split(Sizes::REPLICAS_PER_SERVICE)) {
@@ -17,7 +17,7 @@ pub(super) fn fleet(sizes: &Sizes) -> InitialFleet {
     fleet
 }
 
-/// Makes the nodes of scheduler_perf, with 4 cores and 32 GiB each. They are larger if the replicas would fill more
+/// Generates the nodes of scheduler_perf, with 4 cores and 32 GiB each. They are larger if the replicas would fill more
 /// than half of that.
 pub(super) fn nodes(sizes: &Sizes) -> InitialFleet {
     let each = u64::from(sizes.replicas.div_ceil(sizes.nodes));

@@ -45,7 +45,7 @@ pub(super) fn run(sizes: &Sizes) -> ShapeRun {
     let low_unplaced = engine.unplaced().iter().filter(|unplaced| is_low(&unplaced.replica.service)).count() as u64;
     let high_unplaced = engine.unplaced().len() as u64 - low_unplaced;
     let mut run = ShapeRun::new(&mut engine, timings, timings.total(), u64::from(high) - high_unplaced, false);
-    // Replicas of low priority may stay unplaced after they were preempted, but only if no node has room for them.
+    // Replicas of low priority may stay unplaced after they were preempted, but only if no node has capacity for them.
     run.impossible = low_unplaced.saturating_sub(low_priority_capacity(&engine));
     let spare = u64::from(sizes.nodes) * SPARE_CPU;
     run.more = BTreeMap::from([

@@ -7,7 +7,7 @@ use super::basic;
 use crate::placement::fleet::{InitialFleet, name, service};
 use crate::placement::sizes::Sizes;
 
-/// Makes equal services that are all spread.
+/// Generates equal services that are all spread.
 pub(super) fn fleet(sizes: &Sizes) -> InitialFleet {
     let mut fleet = basic::nodes(sizes);
     for (number, replicas) in (0..).zip(sizes.split(Sizes::REPLICAS_PER_SERVICE)) {

@@ -1,4 +1,4 @@
-//! A workload of which a tenth of the replicas fits nowhere: half of their services are larger than any node, the
+//! A workload of which a tenth of the replicas is unschedulable: half of their services are larger than any node, the
 //! others require a label that no node has. They stay pending while the other replicas are placed in batches.
 
 use std::collections::BTreeMap;
