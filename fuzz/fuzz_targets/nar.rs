@@ -21,7 +21,7 @@ fn parse(data: &[u8], chunk_size: usize) -> Option<Vec<u8>> {
     for chunk in data.chunks(chunk_size) {
         parser.read(chunk, &mut record).ok()?;
     }
-    parser.is_whole().then_some(transcript)
+    parser.is_complete().then_some(transcript)
 }
 
 fn check(data: &[u8]) {

@@ -107,7 +107,8 @@ impl TargetWriter for Nix<'_> {
     }
 }
 
-/// Returns the module of a base and the modules that it imports: `bases/<name>.nix`, `bases/<name>.time.nix`, and the files in `bases/<name>`.
+/// Returns the module of a base and the modules that it imports: `bases/<name>.nix`, `bases/<name>.time.nix`, and the files in
+/// `bases/<name>`.
 ///
 /// # Errors
 /// Fails if an option cannot be written in Nix.

@@ -10,7 +10,8 @@ const INITIAL_TEMPERATURE: f64 = 12.0;
 /// The initial temperature while capacities may be exceeded. Less is needed, since fewer changes are rejected.
 const EXCESS_INITIAL_TEMPERATURE: f64 = 4.0;
 
-/// The initial temperature of later cycles, as a share of that of the first. There are later cycles only if the length of the search is unknown.
+/// The initial temperature of later cycles, as a share of that of the first. There are later cycles only if the length of the search is
+/// unknown.
 const REHEAT: f64 = 0.3;
 
 /// The temperature down to which a cycle cools slowly, as a share of the average cost of a worsening change. Below it, little changes but
