@@ -96,7 +96,7 @@ pub enum BootError {
 
 impl BootError {
     /// Returns true if the cluster rejected the machine, so that retrying needs operator action.
-    pub fn is_refusal(&self) -> bool {
+    pub fn is_rejection(&self) -> bool {
         matches!(self, Self::Join(JoinError::Refused { source, .. })
             if matches!(**source, icefield_client::ClientError::Rejected(_)) && !source.is_transient())
     }
@@ -193,7 +193,7 @@ impl Boot {
         };
         match (outcome, step) {
             (Ok(()), _) => self.finish_replacing().map(|()| true).map_err(Into::into),
-            (Err(error), BootStep::Rejoin | BootStep::ReplaceIfAdmitted) if error.is_refusal() => {
+            (Err(error), BootStep::Rejoin | BootStep::ReplaceIfAdmitted) if error.is_rejection() => {
                 tracing::info!(
                     "cannot rejoin with the seed's token; keeping the existing node identity"
                 );

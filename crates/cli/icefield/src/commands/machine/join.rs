@@ -114,7 +114,7 @@ async fn until_booted(boot: &Boot) -> JoinedCluster {
             announce(boot, &reason);
             said = reason;
         }
-        tokio::time::sleep(if error.is_refusal() { REJECTION_BACKOFF } else { pause }).await;
+        tokio::time::sleep(if error.is_rejection() { REJECTION_BACKOFF } else { pause }).await;
         pause = (pause * 2).min(BACKOFF.1);
     }
 }
