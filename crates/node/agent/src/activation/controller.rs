@@ -197,7 +197,7 @@ impl Activation {
         }
         let Some(attempt) = &self.attempt else { return true };
         let saved = record::write(&self.record, attempt, Durability::PowerLoss).map_err(io::Error::other);
-        match saved.and_then(|()| self.timer.follow(attempt)) {
+        match saved.and_then(|()| self.timer.sync(attempt)) {
             Ok(()) => {
                 tracing::info!(system = %attempt.desired.path, step = attempt.step.description(), reason = attempt.reason, "activation");
                 self.saved = Some(attempt.clone());

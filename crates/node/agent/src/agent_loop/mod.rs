@@ -210,7 +210,7 @@ impl AgentLoop {
         while !(self.stopping && self.state.is_stopped()) {
             tokio::select! {
                 Some(event) = self.events.recv() => match self.on_routine_check(&event) {
-                    // Fast path: the rest of the loop visits all replicas, which would be quadratic if done forevery check.
+                    // Fast path: the rest of the loop visits all replicas, which would be quadratic if done for every check.
                     Some(check) => {
                         next = Some(next.map_or(check, |next| next.min(check)));
                         continue;

@@ -74,7 +74,7 @@ async fn authenticate_server(State(servers): State<Arc<KnownServers>>, request: 
     };
     let admits = move || servers.is_valid(&certificate);
     let response = next.run(request).await;
-    // A log may be followed for days, so this is checked again forevery chunk of it.
+    // A log may be followed for days, so this is checked again for every chunk of it.
     match hyper::body::Body::size_hint(response.body()).exact() {
         Some(_) => response,
         None => response.map(|body| Body::from_stream(body.into_data_stream().take_while(move |_| ready(admits())))),

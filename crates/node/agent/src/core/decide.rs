@@ -24,7 +24,7 @@ pub(crate) enum Action {
 /// The target state of the whole node.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum NodeTarget<'a> {
-    /// No node config is known: running replicas keep running, and nothing is started.
+    /// No node config is known: existing replicas keep running, and nothing is started.
     Unknown,
     /// The replicas of this plan run.
     Plan(&'a NodeConfig),
@@ -111,7 +111,7 @@ fn step(
     let other = match &target {
         // A job that has begun never runs again, even if its node's address changes.
         ReplicaTarget::Run(_, _, unit) if unit.once && has_begun => false,
-        // The running process keeps running as long as its successor cannot be started.
+        // The old process keeps running as long as its successor cannot be started.
         ReplicaTarget::Run(..) if waits && !replica.is_down() => false,
         ReplicaTarget::Run(plan, desired, _) => replica.incarnation.as_ref().is_none_or(|own| !own.is_of(plan, desired)),
         ReplicaTarget::Unknown => false,

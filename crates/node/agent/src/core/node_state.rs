@@ -45,7 +45,7 @@ impl NodeState {
         self.fence = self.fence.max(until);
     }
 
-    /// Sets the replicas that cannot be started for now, each with what it waits for. Running processes keep running, even if they should
+    /// Sets the replicas that cannot be started for now, each with what it waits for. Existing processes keep running, even if they should
     /// be replaced.
     pub(crate) fn set_waiting(&mut self, waiting: BTreeMap<ReplicaId, String>) {
         self.waiting = waiting;

@@ -82,7 +82,7 @@ pub(crate) struct Exchange {
 #[derive(Clone)]
 struct Download {
     fetcher: Arc<Fetcher>,
-    /// The packing of a package that is unpacked here. Until it has exited, the fetcher would download the package again.
+    /// The packing of a package that is unpacked here. Until it finishes, the fetcher would download the package again.
     packing: Option<Shared<BoxFuture<'static, ()>>>,
     since: Instant,
     /// The key for which `nix` accepts the paths of the manifest, if there is one.

@@ -59,7 +59,7 @@ impl GenerationSelector {
     }
 
     /// Returns true if the generation on disk can be applied immediately. If the previous agent crashed on it, servers are asked for a
-    /// newer one first. Running replicas keep running meanwhile.
+    /// newer one first. Existing replicas keep running meanwhile.
     pub(crate) fn accept_saved(&mut self, now: Moment) -> bool {
         let Some(number) = self.crashed_on.filter(|number| *number == self.number()) else { return true };
         let problem = format!(

@@ -20,7 +20,7 @@ pub(super) struct GenerationStore {
 }
 
 /// Makes the agent with this data directory accept any next generation, because the node has joined a cluster again, which may count from
-/// another number. Running replicas keep running until then.
+/// another number. Existing replicas keep running until then.
 ///
 /// # Errors
 /// The newest generation cannot be read or written.

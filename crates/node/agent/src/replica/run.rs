@@ -98,7 +98,7 @@ impl Run {
     pub(crate) fn kill(&mut self) {
         if let Some(units) = &self.spec.units {
             units.manager.kill(&units.all());
-            // The first request may have been lost, and SIGKILL does not exit a unit without processes.
+            // The first request may have been lost, and SIGKILL does not stop a unit without processes.
             units.manager.request_stop(&units.all());
             return;
         }

@@ -126,7 +126,7 @@ impl UnitWatch {
         Self { units: units.clone(), invocation }
     }
 
-    /// Waits until the service has exited, or when somebody else has restarted it.
+    /// Waits until the service has exited, or until somebody else has restarted it.
     pub(crate) async fn ended(&mut self) {
         let mut pause = POLL_BACKOFF.0;
         loop {

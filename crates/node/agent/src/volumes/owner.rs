@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use icefield_fs::untrusted::Handle;
 use icefield_runtime::Account;
-use icefield_runtime::accounts::{ContainerIds, is_own};
+use icefield_runtime::accounts::{ContainerIds, is_service_uid};
 use icefield_runtime::launch::LaunchSpec;
 use icefield_spec::VolumeSource;
 use rustix::fs::{XattrFlags, getxattr, getxattr_query, setxattr};
@@ -61,7 +61,7 @@ pub(crate) async fn change_owner_of_directories(spec: &LaunchSpec) -> Result<(),
 /// are chowned once the service has its own user again. A directory that a root process gave to another user is left unchanged.
 fn return_to_root(directory: &Path) -> Result<(), OwnerError> {
     let returned = Handle::open(directory)
-        .and_then(|root| if is_own(root.metadata().uid()) { root.set_owner(0, 0) } else { Ok(()) });
+        .and_then(|root| if is_service_uid(root.metadata().uid()) { root.set_owner(0, 0) } else { Ok(()) });
     returned.map_err(|source| OwnerError::ToRoot { path: directory.to_owned(), source })
 }
 
@@ -229,7 +229,7 @@ mod system {
         let volume = tempfile::tempdir().unwrap();
         let file = volume.path().join("added");
         let first = *ContainerIds::ALL.start();
-        let second = first + ContainerIds::SIZE_HEADER;
+        let second = first + ContainerIds::SIZE;
         // The version, and entries for the owner, `user`, the group, the mask and the others.
         let acl =
             |user| [2, 0x6_0001, !0, 0x4_0002, user, 0x4, !0, 0x4_0010, !0, 0x20, !0].map(u32::to_le_bytes).concat();

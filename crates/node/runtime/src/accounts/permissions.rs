@@ -8,7 +8,7 @@ use super::uids::{SERVICE_UIDS};
 use super::passwd::{Passwd};
 use crate::{Account, StartError};
 
-/// Gives `account` the groups that its service declares. `allowed` is what services may have on this node; `None` stands foreverything.
+/// Gives `account` the groups that its service declares. `allowed` is what services may have on this node; `None` stands for everything.
 /// Root may have all groups and capabilities anyway.
 ///
 /// # Errors

@@ -50,7 +50,7 @@ pub(super) fn run_until(command: &mut Command, deadline: Instant) -> i32 {
     }
 }
 
-/// Waits until `child` has ended, or at `deadline`.
+/// Waits until `child` exits, or until `deadline`.
 fn wait(child: &Child, deadline: Instant) -> io::Result<()> {
     let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
     let pid = pid.ok_or_else(|| io::Error::other("the child process has no PID"))?;
