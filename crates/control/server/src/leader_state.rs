@@ -199,7 +199,7 @@ impl LeaderState {
     #[tracing::instrument(name = "server_polling", skip_all)]
     async fn survey(&self) {
         loop {
-            let responses = self.group.ask_all().await.into_iter();
+            let responses = self.group.probe_all().await.into_iter();
             let responses =
                 responses.filter_map(|(info, answer)| Some((Name::new(&info.member.name).ok()?, info.votes, answer)));
             if let Some(seen) = self.seen.lock().await.as_mut() {

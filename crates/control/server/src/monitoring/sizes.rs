@@ -103,7 +103,7 @@ pub(super) fn near_limits(state: &State, frame: &Frame) -> Vec<SizeChange> {
             return None;
         }
         let used = *frame.rows.get(&Subject::Service(name).key())?.columns.get("memory_max")?.first()?;
-        let from = state.services.get(name)?.wanted_size(unit);
+        let from = state.services.get(name)?.desired_size(unit);
         let to = unit.nearest_size(Size { memory: size::memory_near_limit(used, from.memory)?, ..from });
         // Replicas that wait for memory have another limit.
         let is_due = to != from && !state.waits_for_memory(name);
@@ -218,7 +218,7 @@ fn change(state: &State, name: &ServiceName, known: &MeasuredUsage) -> Option<Si
     let unit = record.target_unit()?;
     // Without replicas the measured day only gets shorter, and its last values would decide.
     state.placed.placement().service(name.as_str()).next()?;
-    let from = record.wanted_size(unit);
+    let from = record.desired_size(unit);
     let day = day_of(unit);
     // The usage of the next revision is not known yet.
     let is_known = known.measured >= day * 9 / 10 && record.rollout.is_over();

@@ -99,7 +99,7 @@ impl crate::state::State {
 
     /// Rejects a session with a replica of a service, or an attempt of a job, outside its author's namespaces. Whoever may deploy
     /// there can see its secrets anyway.
-    pub fn check_reach(&self, name: &ServiceName, author: &Author) -> Result<(), AccessRejection> {
+    pub fn check_session_access(&self, name: &ServiceName, author: &Author) -> Result<(), AccessRejection> {
         match self.spec.as_ref().is_some_and(|spec| spec.jobs.contains_key(name)) {
             true => self.check_job(name, author),
             false => self.check_namespace_of(name, author),

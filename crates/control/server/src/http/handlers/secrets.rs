@@ -99,7 +99,7 @@ pub(crate) async fn set(
     app.change(&write, Command::Secret { at: app.clock.now(), step }).await?;
     let state = app.group.state().await;
     let version = state.secrets.newest(&id).map(|(number, _)| number).unwrap_or_default();
-    let (services, kept) = state.takers_of(&id);
+    let (services, kept) = state.consumers_of(&id);
     Ok(Json(SecretResponse { schema: SCHEMA, version, changed: true, services, kept }))
 }
 
@@ -152,7 +152,7 @@ fn check_certificate(state: &Agreed, id: &SecretId, value: &SecretValue, now: Ti
 /// Rejects a binary value if a service or job uses the secret as an environment variable.
 fn check_users(state: &Agreed, id: &SecretId) -> Result<(), ApiError> {
     let Some(spec) = &state.spec else { return Ok(()) };
-    let (at_once, later) = state.takers_of(id);
+    let (at_once, later) = state.consumers_of(id);
     for name in at_once.iter().chain(&later) {
         let service = spec.services.get(name).map(|service| &service.unit);
         let Some(unit) = service.or_else(|| spec.jobs.get(name).map(|job| &job.unit)) else { continue };

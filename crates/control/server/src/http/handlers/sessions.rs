@@ -39,7 +39,7 @@ pub(crate) async fn open(
     let state = app.state().await?;
     let author = sender.author;
     let replica = ReplicaId::new(named(&state, &service, &author.namespaces)?, index);
-    if let Err(rejection) = state.check_advertised_address(&replica.service, &author) {
+    if let Err(rejection) = state.check_session_access(&replica.service, &author) {
         return Err(Rejection::from(rejection).into());
     }
     check_session(&state, &replica.service, &author.namespaces)?;
