@@ -16,7 +16,7 @@ pub(super) fn rotate_ca(fleet: &Fleet) -> Expected {
         let is_done = status["phase"].is_null() && status["authorities"].as_array().unwrap().len() == 1;
         if is_done { Ok(()) } else { Err(status.to_string()) }
     });
-    Disruption::None.with_event("trust", "authority")
+    Disruption::None.with_event("trust", "CA")
 }
 
 pub(super) fn upgrade(fleet: &Fleet) -> Expected {
