@@ -109,7 +109,7 @@ fn self_signed(names: Vec<String>) -> Option<Arc<CertifiedKey>> {
     Some(SiteCertificate::from_pem(&pem).ok()?.key)
 }
 
-/// Returns the certificate that answers a challenge of TLS-ALPN-01.
+/// Returns the certificate for a TLS-ALPN-01 challenge.
 fn challenge(host: &str, digest: &[u8; 32]) -> Option<Arc<CertifiedKey>> {
     let key = KeyPair::generate().ok()?;
     let mut parameters = CertificateParams::new([host.to_owned()]).ok()?;

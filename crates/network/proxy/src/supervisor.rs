@@ -34,7 +34,7 @@ impl Worker {
         self.missed_heartbeats = if handover::has_heartbeat(&self.channel) { 0 } else { self.missed_heartbeats + 1 };
         if self.missed_heartbeats == MAX_MISSED_HEARTBEATS {
             tracing::warn!("killing the worker: no heartbeat for {MAX_MISSED_HEARTBEATS} s");
-            // It may just have ended by itself.
+            // It may have just exited.
             let _ = self.process.start_kill();
         }
     }

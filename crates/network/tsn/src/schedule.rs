@@ -87,7 +87,7 @@ pub struct GateEntry {
 }
 
 impl Network {
-    /// Finds a schedule. `is_node` tells the names of the cluster's nodes. It takes at most about a second.
+    /// Finds a schedule, in about a second at most. `is_node` returns true for the names of cluster nodes.
     ///
     /// # Errors
     /// The first error in the network, or a flow for which no windows were found.

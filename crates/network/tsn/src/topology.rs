@@ -57,7 +57,7 @@ fn at_most_a_second(time: Nanos, setting: &'static str) -> (bool, &'static str, 
 }
 
 impl<'a> Topology<'a> {
-    /// Checks a network. `is_node` tells the names of the cluster's nodes.
+    /// Validates a network. `is_node` returns true for the names of cluster nodes.
     pub(crate) fn new(network: &'a Network, is_node: impl Fn(&Name) -> bool) -> Result<Self, Rejection> {
         let settings = &network.settings;
         let vlan = ((2..=LAST_VLAN).contains(&settings.first_vlan.into()), "first_vlan", "from 2 to 4094");

@@ -85,7 +85,7 @@ pub enum AgentError {
         /// The number of replicas that remain.
         count: usize,
     },
-    /// The agent's main task ended unexpectedly.
+    /// The agent's main task exited unexpectedly.
     #[error("the agent crashed; see its log")]
     Failed,
 }

@@ -15,7 +15,7 @@ pub enum Shutdown {
 
 /// Returns true if the machine is shutting down or restarting, according to systemd.
 pub(crate) async fn is_host_shutting_down() -> bool {
-    // A machine that stops all its services at once is slow to answer.
+    // systemd responds slowly while it is stopping all services.
     const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
     let mut ask = Command::new("systemctl");
     ask.arg("is-system-running").stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);

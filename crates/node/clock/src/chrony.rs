@@ -139,7 +139,7 @@ fn tracking(reply: &[u8; MAX_REPLY_LENGTH]) -> Option<Tracking> {
     let number = |at| float(field(reply, at));
     Some(Tracking {
         source,
-        // Chrony tells the correction that is still to be made.
+        // Chrony reports the remaining correction, which has the opposite sign.
         offset: -number(40),
         distance: number(64).abs() / 2.0 + number(68).abs(),
         update: field(reply, 28),

@@ -64,7 +64,7 @@ pub(super) struct Connection {
     pub(super) waiting: AtomicU32,
     /// A number that changes whenever a request or a body makes progress.
     pub(super) progress: AtomicU32,
-    /// The number of requests that were cancelled, less those that were answered since.
+    /// The number of cancelled requests, minus those completed since.
     pub(super) cancelled: AtomicU32,
     /// True if the last request of HTTP/1.1 has a body.
     has_upload: AtomicBool,

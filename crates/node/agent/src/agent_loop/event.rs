@@ -19,7 +19,7 @@ use crate::volumes::{Oversized, Scan};
 
 /// An event that one of the agent's tasks reports to its loop.
 pub(crate) enum AgentEvent {
-    /// A replica has started or ended, or could not be started.
+    /// A replica has started, exited or failed to start.
     Run(NumberedRunEvent),
     /// A health check has a result.
     HealthChecked(CheckedRun),

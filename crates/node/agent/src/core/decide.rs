@@ -26,7 +26,7 @@ pub(crate) enum Action {
 pub(crate) enum NodeTarget<'a> {
     /// No node config is known: existing replicas keep running, and nothing is started.
     Unknown,
-    /// The replicas of this plan run.
+    /// Run the replicas of this node config.
     Plan(&'a NodeConfig),
     /// No process runs. The replicas' files stay.
     Stopped,

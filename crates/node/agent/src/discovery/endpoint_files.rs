@@ -75,13 +75,13 @@ impl EndpointFiles {
         let kept: BTreeSet<PathBuf> = self.mesh.keys().map(|service| self.dirs.mesh_endpoints_of(service)).collect();
         let real =
             std::fs::read_dir(self.dirs.mesh_endpoints()).into_iter().flatten().flatten().map(|file| file.path());
-        // A file that stays is deleted with the next plan.
+        // If this fails, the next node config deletes the file.
         real.filter(|path| !kept.contains(path)).for_each(|path| drop(record::delete(&path)));
     }
 
     /// Returns the revision of the endpoints that a previous agent wrote for `service`. If there are none, it creates the file.
     fn load(&self, path: &Path, service: &ServiceName) -> Option<Revision> {
-        // A link leads to the file of a namespace, which is about another service.
+        // A symlink points to a namespace's file, which describes a different service.
         let found = if path.is_symlink() { Ok(None) } else { record::read::<Vec<Endpoint>>(path) };
         let real = record::read::<Vec<Endpoint>>(&self.dirs.mesh_endpoints_of(service)).ok().flatten();
         let concerns_mesh = real.is_some() || self.mesh.contains_key(service);

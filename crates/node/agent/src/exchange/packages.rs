@@ -57,7 +57,7 @@ impl Exchange {
         Ok(nar)
     }
 
-    /// Starts to pack a package again for other nodes, if it is unpacked here. The returned future waits for the end of that.
+    /// Starts repacking a locally unpacked package for peers. The returned future waits for it to finish.
     pub(super) fn repack_local(&self, fetcher: &Fetcher, path: &StorePath) -> BoxFuture<'static, ()> {
         let directory = self.packages.path(path.base_name());
         let packages = Packages::over(Arc::clone(fetcher.directory()));

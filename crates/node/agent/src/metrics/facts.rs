@@ -105,7 +105,7 @@ impl MetricsState {
         }
     }
 
-    /// Records the end of an attempt to fetch a closure or a package.
+    /// Records the result of fetching a closure or a package.
     pub(crate) fn record_fetch(&mut self, has_failed: bool) {
         self.fetches[usize::from(has_failed)] += 1;
     }

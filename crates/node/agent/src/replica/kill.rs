@@ -18,7 +18,7 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Kills every replica of the agent whose directory is `data`, immediately and without SIGTERM. Returns their number when they are gone.
 ///
-/// The agent itself must have ended before, or it would restart them. Logs and the replicas' own directories stay.
+/// The agent must be stopped first, or it would restart them. Logs and the replicas' own directories are kept.
 ///
 /// # Errors
 /// The directory cannot be read, or killed processes do not exit.

@@ -31,7 +31,7 @@ fn singleton() -> Unit {
     Unit { singleton: true, ..exec(&["sleep", "1000"]) }
 }
 
-/// Waits until `pid` has ended, and asserts that this took no longer than the lease, counted from `since`.
+/// Waits until `pid` has exited, and asserts that this took no longer than the lease, counted from `since`.
 async fn gone_in_time(pid: u32, since: Instant) {
     until("the singleton is gone", || !runs(pid)).await;
     let took = since.elapsed();

@@ -40,7 +40,7 @@ pub struct DriverHost {
     pub separates_users: bool,
     /// See `AgentConfig::shim_command`.
     pub shim: Vec<OsString>,
-    /// The address at which the agent answers DNS, if it does.
+    /// The address of the agent's DNS server, if enabled.
     pub dns: Option<SocketAddr>,
     /// The kernel for containers in virtual machines, if there is one that the agent can read.
     pub kernel: Option<HostFile>,

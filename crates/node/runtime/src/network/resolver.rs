@@ -12,7 +12,7 @@ use tokio::time::timeout;
 
 /// The address within the sandbox. It is Docker's, which some configurations name.
 const ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
-/// The maximum number of queries and connections at once. Further ones are dropped, and clients repeat them.
+/// The maximum number of concurrent queries and connections. Further ones are dropped, and clients retry.
 const MAX_CONCURRENT: usize = 64;
 /// The time for one query, or for all queries of one connection.
 const TIMEOUT: Duration = Duration::from_secs(10);

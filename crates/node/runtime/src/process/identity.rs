@@ -25,7 +25,7 @@ impl Process {
         Ok(Self { pid, start: Entry::read(pid)?.start, boot: boot_id()? })
     }
 
-    /// Returns a process that had the PID `pid`, and has ended.
+    /// Returns the identity of an exited process with this PID.
     pub fn of_exited(pid: u32) -> Self {
         Self { pid, start: u64::MAX, boot: boot_id().unwrap_or_default() }
     }

@@ -11,12 +11,12 @@ use crate::process::Process;
 
 /// Runs a health check of the replica in `directory`, with the same user and within the same limits. Returns its exit status.
 ///
-/// As soon as `program` has ended, or after `limit` milliseconds, everything that it has started is killed.
+/// When `program` exits, or after `limit` milliseconds, all of its descendants are killed.
 pub(super) fn run(directory: &Path, limit: &str, program: &Path, arguments: &[OsString]) -> i32 {
     let Some(deadline) = deadline(limit) else { return FAILED };
     let dirs = ReplicaDir::new(directory);
     let joined = read_spec(&dirs).and_then(|spec| {
-        // `program` is the shim again, which enters the sandbox. This process stays outside to end it.
+        // `program` is the shim again, which enters the sandbox. This process stays outside, so that it can kill it.
         if spec.sandbox.is_some() {
             return Ok(());
         }

@@ -14,7 +14,7 @@ pub struct UnitState {
     pub main_pid: u32,
     /// The PID of its last main process; 0 for none.
     pub last_pid: u32,
-    /// The way in which that process ended, as a code of `waitid`: 1 for an exit, 2 and 3 for a signal.
+    /// The `waitid` code of that process: 1 for an exit, 2 and 3 for a signal.
     code: i32,
     status: i32,
     /// True if systemd is about to start or stop it.

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 pub struct Uptime(u64);
 
 impl Uptime {
-    /// The start of the machine. It also stands for "never" where the latest of several times counts.
+    /// The time of boot. It also means "never" where the latest of several times counts.
     pub const START: Self = Self(0);
 
     /// Returns the current time.
