@@ -144,8 +144,8 @@ fn external_names_are_forwarded_and_spoofed_answers_ignored() {
 
 #[test]
 fn an_unresponsive_resolver_does_not_block_other_queries() {
-    let silent = client();
-    let server = start(&zone(1), vec![silent.local_addr().unwrap()]);
+    let unresponsive = client();
+    let server = start(&zone(1), vec![unresponsive.local_addr().unwrap()]);
     let waiting = client();
     waiting.send_to(&question("example.org"), server.address()).unwrap();
     assert_eq!(addresses(&query_udp(server.address(), &question("web.icefield"))), 1);

@@ -41,9 +41,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for ReadToEnd<S> {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let room = buffer.remaining();
+        let capacity = buffer.remaining();
         ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
-        let is_at_end = room > 0 && buffer.remaining() == room;
+        let is_at_end = capacity > 0 && buffer.remaining() == capacity;
         match self.failure {
             Some(kind) if is_at_end => Poll::Ready(Err(kind.into())),
             _ => Poll::Ready(Ok(())),

@@ -130,7 +130,7 @@ async fn relay_replies(
         rules.admit(client.ip().to_canonical()) && replicas.any(|replica| replica.address == session.load.0.address)
     };
     let mut checks = tokio::time::interval(Duration::from_secs(1));
-    let mut heard = Instant::now();
+    let mut last_activity = Instant::now();
     loop {
         let goes_on = tokio::select! {
             ready = session.socket.ready(Interest::READABLE | Interest::ERROR) => {
@@ -138,9 +138,9 @@ async fn relay_replies(
             }
             _ = checks.tick() => {
                 if session.is_active.swap(false, Relaxed) {
-                    heard = Instant::now();
+                    last_activity = Instant::now();
                 }
-                heard.elapsed() < UDP_IDLE_TIMEOUT && !session.has_failed.load(Relaxed) && is_routed()
+                last_activity.elapsed() < UDP_IDLE_TIMEOUT && !session.has_failed.load(Relaxed) && is_routed()
             }
         };
         if !goes_on {

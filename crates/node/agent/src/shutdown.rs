@@ -19,6 +19,6 @@ pub(crate) async fn is_host_shutting_down() -> bool {
     const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
     let mut ask = Command::new("systemctl");
     ask.arg("is-system-running").stdin(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true);
-    let answer = timeout(SHUTDOWN_TIMEOUT, ask.output()).await;
-    answer.is_ok_and(|answer| answer.is_ok_and(|answer| answer.stdout.trim_ascii() == b"stopping"))
+    let reply = timeout(SHUTDOWN_TIMEOUT, ask.output()).await;
+    reply.is_ok_and(|reply| reply.is_ok_and(|reply| reply.stdout.trim_ascii() == b"stopping"))
 }

@@ -100,7 +100,7 @@ async fn measure(
     let mut meter = ClockMeter::new(config.chrony);
     let mut segment = None;
     let mut has_warned = false;
-    let mut pause = INTERVAL;
+    let mut delay = INTERVAL;
     loop {
         let as_of = coarse_monotonic();
         let mut report = meter.measure().await;
@@ -119,11 +119,11 @@ async fn measure(
         }
         let has_news = report.state != ClockState::NoDaemon || report.bound.is_some() || report.receiver.is_some();
         reports.send_replace(has_news.then_some(report));
-        pause = if has_news { INTERVAL } else { (pause * 2).clamp(IDLE_INTERVAL, MAX_INTERVAL) };
+        delay = if has_news { INTERVAL } else { (delay * 2).clamp(IDLE_INTERVAL, MAX_INTERVAL) };
         tokio::select! {
-            () = sleep(pause) => {}
+            () = sleep(delay) => {}
             // A receiver has been declared, and chrony may have come with it.
-            Ok(()) = problems.changed(), if !has_news => pause = INTERVAL,
+            Ok(()) = problems.changed(), if !has_news => delay = INTERVAL,
         }
     }
 }

@@ -229,7 +229,7 @@ fn remote_clients_get_long_answers_only_over_tcp() {
 }
 
 #[test]
-fn refusals() {
+fn invalid_queries_get_error_codes() {
     let rcode = |query: &[u8]| response(&answer_to(&zone(1), query, CONTEXT)).0;
     assert_eq!(rcode(&query("icefield", Rtype::AXFR, None)), Rcode::REFUSED);
     let mut update = query("web.icefield", Rtype::A, None);

@@ -70,13 +70,13 @@ pub(super) async fn check(
             );
             let target = path.parse().map_err(|_| Rejection::BadResponse)?;
             let question = upstream::request_for(question, target, RequestBody::default(), false)?;
-            let answer = Upstream { balancer, caller: None, timeout: Some(timeout) }.exchange(question).await?;
-            if answer.status().is_informational() {
+            let reply = Upstream { balancer, caller: None, timeout: Some(timeout) }.exchange(question).await?;
+            if reply.status().is_informational() {
                 return Err(Rejection::BadResponse);
-            } else if !answer.status().is_success() {
-                return Ok(Some(answer));
+            } else if !reply.status().is_success() {
+                return Ok(Some(reply));
             }
-            for (name, value) in answer.headers().iter().filter(|(name, _)| given.contains(name)) {
+            for (name, value) in reply.headers().iter().filter(|(name, _)| given.contains(name)) {
                 request.headers_mut().append(name, value.clone());
             }
         }

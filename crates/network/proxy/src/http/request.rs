@@ -211,7 +211,7 @@ impl Exchange {
             table.rates.count(rule.key, limit, self.client.address, self.start).map_err(Rejection::RateLimited)?;
         }
         match rule.route.max_body {
-            Some(most) if request.body().size_hint().lower() > most.get() => Err(Rejection::TooLarge),
+            Some(max_size) if request.body().size_hint().lower() > max_size.get() => Err(Rejection::TooLarge),
             _ => Ok(()),
         }
     }

@@ -103,19 +103,19 @@ impl Upstream<'_> {
     pub(super) async fn exchange(self, request: Box<Request<RequestBody>>) -> Result<Response<Content>, Rejection> {
         let upload = request.body().progress();
         let timeout = [self.timeout, deadline::of(request.headers())].into_iter().flatten().min();
-        let mut answer = pin!(self.attempts(request, upload.as_deref()));
+        let mut reply = pin!(self.attempts(request, upload.as_deref()));
         let steps = if upload.is_some() { 8 } else { 1 };
-        let mut silent = 0;
+        let mut idle_steps = 0;
         let mut uploaded = 0;
         let result = loop {
-            let Some(timeout) = timeout else { break (&mut answer).await };
-            if let Ok(result) = tokio::time::timeout(timeout / steps, &mut answer).await {
+            let Some(timeout) = timeout else { break (&mut reply).await };
+            if let Ok(result) = tokio::time::timeout(timeout / steps, &mut reply).await {
                 break result;
             }
             let bytes = upload.as_ref().map_or(0, |upload| upload.bytes.load(Relaxed));
-            silent = if bytes == uploaded { silent + 1 } else { 0 };
+            idle_steps = if bytes == uploaded { idle_steps + 1 } else { 0 };
             uploaded = bytes;
-            if silent == steps {
+            if idle_steps == steps {
                 break Err(Rejection::Timeout);
             }
         };

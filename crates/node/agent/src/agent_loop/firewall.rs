@@ -20,12 +20,12 @@ impl AgentLoop {
     /// Requests the rules for the node config, and returns the replicas that wait for them, each with the reason.
     pub(super) fn request_firewall(&self) -> BTreeMap<ReplicaId, String> {
         let (Some(firewall), Some(plan)) = (&self.firewall, self.generation.plan()) else { return BTreeMap::new() };
-        let wanted = NodePorts::of(plan, self.runs.ports());
+        let desired = NodePorts::of(plan, self.runs.ports());
         let waiting = plan.replicas.iter().filter_map(|(id, replica)| {
-            Some((id.clone(), firewall.state.missing_reason(&wanted, replica.ports.values().copied())?))
+            Some((id.clone(), firewall.state.missing_reason(&desired, replica.ports.values().copied())?))
         });
         let waiting = waiting.collect();
-        set(&firewall.ports, Some(wanted));
+        set(&firewall.ports, Some(desired));
         waiting
     }
 

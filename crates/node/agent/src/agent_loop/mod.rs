@@ -312,12 +312,12 @@ impl AgentLoop {
         self.hold_replicas();
         loop {
             let now = self.now();
-            let wanted = match self.generation.plan() {
+            let desired = match self.generation.plan() {
                 _ if self.stopping => NodeTarget::Stopped,
                 Some(plan) => NodeTarget::Plan(plan),
                 None => NodeTarget::Unknown,
             };
-            let (actions, next) = decide(wanted, &mut self.state, now);
+            let (actions, next) = decide(desired, &mut self.state, now);
             if actions.is_empty() {
                 return next.into_iter().chain(self.next_housekeeping()).min().map(|next| self.beginning + next);
             }

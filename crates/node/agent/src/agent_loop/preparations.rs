@@ -57,7 +57,7 @@ impl Preparations {
                 continue;
             }
             state.is_running = true;
-            let pause = match state.failures {
+            let delay = match state.failures {
                 0 => Duration::ZERO,
                 failures => RETRY_BACKOFF.0.saturating_mul(1 << (failures - 1).min(16)).min(RETRY_BACKOFF.1),
             };
@@ -67,7 +67,7 @@ impl Preparations {
             let driver_lock = Arc::clone(&self.driver_lock);
             let drivers = Arc::clone(drivers);
             tasks.spawn(async move {
-                tokio::time::sleep(pause).await;
+                tokio::time::sleep(delay).await;
                 let result = run_serialized(&driver_lock, move || driver.prepare(&drivers.host, &unit, &system)).await;
                 AgentEvent::UnitPrepared(PreparedUnit { revision, result })
             });

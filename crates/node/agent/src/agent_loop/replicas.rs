@@ -37,7 +37,7 @@ impl AgentLoop {
         rendered_from: Option<Revision>,
     ) -> Result<(), StartError> {
         let plan = self.generation.plan().ok_or_else(|| StartError::retryable("no node config has been received"))?;
-        if !plan.replicas.get(id).is_some_and(|wanted| incarnation.is_of(plan, wanted)) {
+        if !plan.replicas.get(id).is_some_and(|desired| incarnation.is_of(plan, desired)) {
             return Err(StartError::retryable("the node config changed while the replica's files were being rendered"));
         }
         if let Some((replica, planned)) = plan.replicas.get(id).zip(plan.unit(id)) {

@@ -142,14 +142,14 @@ impl AgentLoop {
     /// theirs too: the servers still have them.
     pub(super) fn release_closures(&mut self) {
         let Some(plan) = self.generation.plan() else { return };
-        let mut wanted = planned_closures(plan);
-        let planned = wanted.len();
+        let mut desired = planned_closures(plan);
+        let planned = desired.len();
         let lacks_space = self.requirements.lacks_space();
         if !lacks_space {
-            wanted.extend(self.generation.past_closures().cloned());
+            desired.extend(self.generation.past_closures().cloned());
         }
-        self.requirements.next_collection = (wanted.len() > planned).then(|| self.now() + GC_INTERVAL);
-        let released = self.requirements.closures.release_others(&wanted, self.runs.programs());
+        self.requirements.next_collection = (desired.len() > planned).then(|| self.now() + GC_INTERVAL);
+        let released = self.requirements.closures.release_others(&desired, self.runs.programs());
         // Under `icefield dev`, the store is the developer's.
         if released.closures && lacks_space && self.config.security.keyring().is_some() {
             let nix = self.config.nix.clone();

@@ -96,8 +96,8 @@ async fn authenticate_node(State(keyring): State<Keyring>, mut request: AxumRequ
 
 /// Admits only requests with the agent's token, in a cluster without TLS.
 async fn admit(State(token): State<LocalToken>, request: AxumRequest, next: Next) -> AxumResponse {
-    if let Err(refusal) = admit_local(&token, request.headers()) {
-        return error_response(refusal.code, refusal.message);
+    if let Err(rejection) = admit_local(&token, request.headers()) {
+        return error_response(rejection.code, rejection.message);
     }
     if let Some(connection) = request.extensions().get::<Arc<Connection>>()
         && connection.slot.authenticate(Some(&connection.owner)).is_err()

@@ -356,12 +356,12 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let dirs = DataDir::new(directory.path());
         let listen = || TcpListener::bind(("127.0.0.1", 0));
-        let mut silent = listen().await.unwrap();
-        let mut talking = listen().await.unwrap();
-        let urls = [&silent, &talking].map(|listener| format!("http://{}", listener.local_addr().unwrap()));
+        let mut unresponsive = listen().await.unwrap();
+        let mut responsive = listen().await.unwrap();
+        let urls = [&unresponsive, &responsive].map(|listener| format!("http://{}", listener.local_addr().unwrap()));
         let servers = Servers::new(&urls, &Security::Plain(LocalToken::generate().unwrap()), &"n1".parse().unwrap());
         if servers.client().preferred() == 1 {
-            std::mem::swap(&mut silent, &mut talking);
+            std::mem::swap(&mut unresponsive, &mut responsive);
         }
         servers.set_interval(Some(Duration::from_millis(500)));
         let following = tokio::spawn(Discovery::open(&dirs, Timings::default()).run(
@@ -369,9 +369,9 @@ mod tests {
             watch::channel(Arc::default()).1,
             watch::channel(BTreeSet::new()).1,
         ));
-        let (_asked, _) = silent.accept().await.unwrap();
+        let (_asked, _) = unresponsive.accept().await.unwrap();
         servers.fail_over();
-        let (mut stream, _) = timeout(Discovery::LONG_POLL_TIMEOUT / 2, talking.accept()).await.unwrap().unwrap();
+        let (mut stream, _) = timeout(Discovery::LONG_POLL_TIMEOUT / 2, responsive.accept()).await.unwrap().unwrap();
         assert!(stream.read(&mut [0; 1024]).await.unwrap() > 0);
         let body = update(&["web"], &[("web", 2)]).to_string();
         let answer = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n{body}", body.len());

@@ -27,8 +27,8 @@ impl RenderedFile {
     pub(crate) fn differs(&self) -> bool {
         let mut found = Zeroizing::new(Vec::with_capacity(self.content.len() + 1));
         // The program may have made the file arbitrarily large.
-        let most = self.content.len() as u64 + 1;
-        let read = nonblocking().read(true).open(&self.path).and_then(|file| file.take(most).read_to_end(&mut found));
+        let max_size = self.content.len() as u64 + 1;
+        let read = nonblocking().read(true).open(&self.path).and_then(|file| file.take(max_size).read_to_end(&mut found));
         read.is_err() || *found != *self.content
     }
 

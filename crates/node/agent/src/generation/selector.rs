@@ -77,7 +77,7 @@ impl GenerationSelector {
         let (accepted, problem) = match self.store.offer(offered) {
             Ok(Offer::Accepted) => (true, None),
             Ok(Offer::Known) => (false, None),
-            Ok(Offer::Rejected(refusal)) => (false, Some(refusal.to_string())),
+            Ok(Offer::Rejected(rejection)) => (false, Some(rejection.to_string())),
             Err(error) => (false, Some(format!("cannot apply a new generation: {error}"))),
         };
         if accepted {

@@ -185,7 +185,7 @@ mod tests {
 
     fn refused(offer: Offer) -> String {
         match offer {
-            Offer::Rejected(refusal) => refusal.to_string(),
+            Offer::Rejected(rejection) => rejection.to_string(),
             other => panic!("{other:?}"),
         }
     }

@@ -29,11 +29,11 @@ impl RecentFailures {
         self.current.failure = reason.map(Line::from);
     }
 
-    pub(super) fn add_rejections(&mut self, refusals: Rejections, now: Instant) {
-        if refusals.lines > 0 {
+    pub(super) fn add_rejections(&mut self, rejections: Rejections, now: Instant) {
+        if rejections.lines > 0 {
             self.last = Some(now);
-            self.current.refused += refusals.lines;
-            self.current.refusal = refusals.reason.map(Line::from).or(self.current.refusal.take());
+            self.current.refused += rejections.lines;
+            self.current.refusal = rejections.reason.map(Line::from).or(self.current.refusal.take());
         }
     }
 
@@ -79,19 +79,19 @@ mod tests {
 
     #[test]
     fn only_changes_are_reported_and_counts_are_rate_limited() {
-        let mut trouble = RecentFailures::new("central".parse().unwrap());
+        let mut recent = RecentFailures::new("central".parse().unwrap());
         let start = Instant::now();
-        assert_eq!(trouble.take_update(start), None);
-        trouble.set_failure(Some("connection refused".into()));
-        assert_eq!(trouble.take_update(start).unwrap().failure.unwrap().as_str(), "connection refused");
-        assert_eq!(trouble.take_update(start), None);
-        trouble.set_failure(None);
-        trouble.add_lost(5, start);
-        assert_eq!(trouble.take_update(start).unwrap().lost.get(), 5);
-        trouble.add_lost(5, start);
-        assert_eq!(trouble.take_update(start), None);
-        assert_eq!(trouble.take_update(start + RecentFailures::MIN_REPORT_INTERVAL).unwrap().lost.get(), 10);
+        assert_eq!(recent.take_update(start), None);
+        recent.set_failure(Some("connection refused".into()));
+        assert_eq!(recent.take_update(start).unwrap().failure.unwrap().as_str(), "connection refused");
+        assert_eq!(recent.take_update(start), None);
+        recent.set_failure(None);
+        recent.add_lost(5, start);
+        assert_eq!(recent.take_update(start).unwrap().lost.get(), 5);
+        recent.add_lost(5, start);
+        assert_eq!(recent.take_update(start), None);
+        assert_eq!(recent.take_update(start + RecentFailures::MIN_REPORT_INTERVAL).unwrap().lost.get(), 10);
         let later = start + RecentFailures::TTL * 2;
-        assert_eq!(trouble.take_update(later), Some(LogSinkFailure::none("central".parse().unwrap())));
+        assert_eq!(recent.take_update(later), Some(LogSinkFailure::none("central".parse().unwrap())));
     }
 }

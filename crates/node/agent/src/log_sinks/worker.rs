@@ -73,19 +73,19 @@ impl Worker {
                 }
                 Err(failure) => Err(failure),
             };
-            let pause = match sent {
-                Ok(pause) => {
+            let delay = match sent {
+                Ok(delay) => {
                     failures = 0;
                     status.set_failure(None);
-                    pause
+                    delay
                 }
-                Err(Failure { reason, pause }) => {
+                Err(Failure { reason, delay }) => {
                     failures += 1;
                     tracing::debug!(sink = %self.name, "cannot send logs: {reason}");
                     if failures >= Self::REPORT_THRESHOLD {
                         status.set_failure(Some(reason));
                     }
-                    backoff_after(failures).max(pause.unwrap_or_default()).min(Self::MAX_BACKOFF)
+                    backoff_after(failures).max(delay.unwrap_or_default()).min(Self::MAX_BACKOFF)
                 }
             };
             if let Some(status) = status.take_update(Instant::now()) {
@@ -93,7 +93,7 @@ impl Worker {
             }
             tokio::select! {
                 changed = self.configs.changed() => if changed.is_err() { return },
-                () = sleep(pause) => {}
+                () = sleep(delay) => {}
             }
         }
     }
@@ -114,9 +114,9 @@ impl Worker {
             return Ok(Self::INTERVAL);
         }
         status.add_rejections(deliver(target, &batch.lines).await?, Instant::now());
-        let pause = if batch.is_partial { Duration::ZERO } else { target.pause().max(Self::INTERVAL) };
+        let delay = if batch.is_partial { Duration::ZERO } else { target.delay().max(Self::INTERVAL) };
         self.reader.accept(batch);
-        Ok(pause)
+        Ok(delay)
     }
 
     /// Reads the next batch on a thread that may wait for the disk.

@@ -64,17 +64,17 @@ pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
     let began = unix_time().millis();
     let mut spec = SampleResponse::default();
     let mut sample = NodeSample::default();
-    let mut pause = INITIAL_DELAY;
+    let mut delay = INITIAL_DELAY;
     let mut baselines = BTreeMap::new();
     let mut scrapes = JoinSet::new();
     servers.connected().await;
-    pause += icefield_client::HeartbeatBackoff::sample_delay(servers.every());
+    delay += icefield_client::HeartbeatBackoff::sample_delay(servers.every());
     loop {
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(delay).await;
         let own = Arc::clone(&meter);
         let peer = spec.peer.take();
         // Reuse a measurement that a scrape has taken since the last sample, unless the two are too close to compute a rate.
-        let max_age = pause.min(RETRY_DELAY).saturating_sub(Duration::from_secs(2));
+        let max_age = delay.min(RETRY_DELAY).saturating_sub(Duration::from_secs(2));
         let measuring = tokio::task::spawn_blocking(move || {
             let disk = statvfs(own.dirs.root()).ok().and_then(|disk| {
                 let used = disk.f_blocks.checked_sub(disk.f_bfree)? as f32;
@@ -112,11 +112,11 @@ pub(crate) async fn send_samples(meter: Arc<Meter>, servers: Servers) {
                 meter.facts().starts.retain(|id, took| !sample.starts.contains(&(id.clone(), *took)));
                 spec = next;
                 sample = NodeSample { path: sample.path, ..NodeSample::default() };
-                pause = spec.next.duration().clamp(Duration::from_millis(200), Duration::from_secs(600));
+                delay = spec.next.duration().clamp(Duration::from_millis(200), Duration::from_secs(600));
             }
             Err(error) => {
                 tracing::debug!(%error, "cannot send a metrics sample");
-                pause = icefield_client::jitter(servers.scale_interval(RETRY_DELAY));
+                delay = icefield_client::jitter(servers.scale_interval(RETRY_DELAY));
             }
         }
     }

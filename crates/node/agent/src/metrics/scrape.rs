@@ -58,14 +58,14 @@ pub(super) async fn scrape(
         running.spawn(connection);
         let request = Request::get(&endpoint.path).header(HOST, target.to_string()).header(USER_AGENT, "icefield");
         let request = request.header(ACCEPT, "text/plain; version=0.0.4").header(CONNECTION, "close");
-        let mut answer =
+        let mut reply =
             sender.send_request(request.body(Empty::<Bytes>::new()).map_err(failed)?).await.map_err(failed)?;
-        if !answer.status().is_success() {
-            return Err(ScrapeError::Status(answer.status()));
+        if !reply.status().is_success() {
+            return Err(ScrapeError::Status(reply.status()));
         }
         let mut text = TextReader::new(TextReader::MAX_REPLICA_SERIES);
         let mut length = 0;
-        while let Some(frame) = answer.frame().await {
+        while let Some(frame) = reply.frame().await {
             let piece = frame.map_err(failed)?.into_data().unwrap_or_default();
             length += piece.len();
             if length > TextReader::MAX_REPLICA_BYTES {

@@ -43,8 +43,8 @@ impl VolumeUsage {
             volumes.into_iter().filter_map(|(directory, size)| Some((directory.clone(), measure(&directory, size)?)));
         let by_directory = measured.collect();
         // However large the volumes are, this takes at most a hundredth of the time.
-        let pause = (start.elapsed() * 100).max(Duration::from_secs(10));
-        *self.cache() = UsageCache { by_directory, due: Some(Instant::now() + pause), is_measuring: false };
+        let delay = (start.elapsed() * 100).max(Duration::from_secs(10));
+        *self.cache() = UsageCache { by_directory, due: Some(Instant::now() + delay), is_measuring: false };
     }
 
     fn cache(&self) -> MutexGuard<'_, UsageCache> {

@@ -51,17 +51,17 @@ where
     let (reader, writer) = tokio::io::split(stream);
     let limited = tokio::io::join(reader.take(MAX_RESPONSE_BYTES), writer);
     let (mut sender, connection) = handshake(TokioExecutor::new(), TokioIo::new(limited)).await.map_err(failed)?;
-    let answer = async {
+    let reply = async {
         let response = sender.send_request(request).await?;
         let headers = response.headers().clone();
         let status = response.status().as_u16();
         let (bytes, trailers) = body::read(response.into_body()).await?;
         Ok((status, headers, bytes, trailers))
     };
-    let answer = std::pin::pin!(answer);
+    let reply = std::pin::pin!(reply);
     let (status, headers, bytes, trailers) = tokio::select! {
         biased;
-        answer = answer => answer.map_err(failed)?,
+        reply = reply => reply.map_err(failed)?,
         ended = connection => {
             let why = ended.err().map_or_else(|| "connection closed".into(), |error| error.to_string());
             return Err(CheckFailure::Grpc(format!("the response is not gRPC: {why}")));
@@ -74,10 +74,10 @@ where
 }
 
 /// Checks the status of the call in `trailers`, and the serving status in the response.
-fn evaluate(service: &str, trailers: &HeaderMap, answer: &[u8]) -> Result<(), CheckFailure> {
+fn evaluate(service: &str, trailers: &HeaderMap, reply: &[u8]) -> Result<(), CheckFailure> {
     let code = trailers.get("grpc-status").and_then(|code| code.to_str().ok()).unwrap_or("0");
     let what = match code {
-        "0" => match serving_status(answer) {
+        "0" => match serving_status(reply) {
             Some(1) => return Ok(()),
             Some(0) => "the serving status is unknown".to_owned(),
             Some(2) => "not serving".to_owned(),
@@ -112,8 +112,8 @@ fn message(service: &str) -> Vec<u8> {
 }
 
 /// Returns the field `status` of a `HealthCheckResponse`. Without the field it is 0.
-fn serving_status(answer: &[u8]) -> Option<u8> {
-    match answer {
+fn serving_status(reply: &[u8]) -> Option<u8> {
+    match reply {
         [0, 0, 0, 0, 0] => Some(0),
         // Field 1, a number.
         [0, 0, 0, 0, 2, 0x08, status] => Some(*status),
@@ -132,8 +132,8 @@ mod tests {
 
     use super::*;
 
-    /// Probes a server that responds with `status` and `answer`, and checks the request.
-    async fn checked(service: &'static str, status: &'static str, answer: &'static [u8]) -> Result<(), String> {
+    /// Probes a server that responds with `status` and `reply`, and checks the request.
+    async fn checked(service: &'static str, status: &'static str, reply: &'static [u8]) -> Result<(), String> {
         let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
         let target = Target::from(listener.local_addr().unwrap());
         tokio::spawn(async move {
@@ -142,7 +142,7 @@ mod tests {
                 assert_eq!(request.uri().path(), "/grpc.health.v1.Health/Check");
                 assert_eq!(request.into_body().collect().await.unwrap().to_bytes(), message(service));
                 let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), status.parse().unwrap())]);
-                let body = Full::new(Bytes::from_static(answer)).with_trailers(async move { Some(Ok(trailers)) });
+                let body = Full::new(Bytes::from_static(reply)).with_trailers(async move { Some(Ok(trailers)) });
                 Ok::<_, std::convert::Infallible>(Response::new(body))
             });
             let _ = http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), respond).await;

@@ -45,14 +45,14 @@ pub(super) async fn probe(
     let mut redirects = 0;
     loop {
         let asked = HttpRequest { check, host, path: &path };
-        let answer = request(target, &asked, authorities).await?;
-        let is_redirect = check.follow && (300..400).contains(&answer.status);
+        let reply = request(target, &asked, authorities).await?;
+        let is_redirect = check.follow && (300..400).contains(&reply.status);
         let next =
-            if is_redirect { answer.location.as_deref().and_then(|location| asked.redirected(location)) } else { None };
+            if is_redirect { reply.location.as_deref().and_then(|location| asked.redirected(location)) } else { None };
         match next {
             Some(_) if redirects == HttpCheck::MAX_REDIRECTS => return Err(CheckFailure::Redirects(asked.describe())),
             Some(next) => path = next,
-            None => return asked.evaluate(&answer),
+            None => return asked.evaluate(&reply),
         }
         redirects += 1;
     }
@@ -64,13 +64,13 @@ async fn request(target: &Target, asked: &HttpRequest<'_>, authorities: &Path) -
         let stream = tls::secure(stream, tls, asked.host, authorities, "http/1.1").await?;
         return Ok(exchange(stream, asked).await?.0);
     }
-    let (answer, stream) = exchange(stream, asked).await?;
+    let (reply, stream) = exchange(stream, asked).await?;
     if matches!(stream.try_read(&mut [0]), Ok(0)) {
         // The server has closed the connection, so a reset harms nobody. A regular close would cost more than the request
         // did.
         let _ = stream.set_zero_linger();
     }
-    Ok(answer)
+    Ok(reply)
 }
 
 /// The maximum number of response bytes to read. Without it, a replica could stall the whole agent: hyper reads any number of 1xx
@@ -89,19 +89,19 @@ where
     let (reader, writer) = tokio::io::split(stream);
     let limited = tokio::io::join(reader.take(MAX_RESPONSE_BYTES), writer);
     let (sender, mut connection) = handshake(TokioIo::new(limited)).await.map_err(failed)?;
-    let answer = {
-        let mut answer = pin!(answer(sender, asked.request()?));
+    let reply = {
+        let mut reply = pin!(reply(sender, asked.request()?));
         tokio::select! {
             biased;
-            answer = &mut answer => answer,
-            _ = poll_fn(|context| connection.poll_without_shutdown(context)) => answer.await,
+            reply = &mut reply => reply,
+            _ = poll_fn(|context| connection.poll_without_shutdown(context)) => reply.await,
         }
     };
     let (reader, writer) = connection.into_parts().io.into_inner().into_inner();
-    Ok((answer.map_err(failed)?, reader.into_inner().unsplit(writer)))
+    Ok((reply.map_err(failed)?, reader.into_inner().unsplit(writer)))
 }
 
-async fn answer(
+async fn reply(
     mut sender: SendRequest<Empty<Bytes>>,
     request: Request<Empty<Bytes>>,
 ) -> Result<ProbeResponse, hyper::Error> {
@@ -156,8 +156,8 @@ impl HttpRequest<'_> {
         is_same.then(|| target.path_and_query().map_or_else(|| "/".to_owned(), ToString::to_string))
     }
 
-    fn evaluate(&self, answer: &ProbeResponse) -> Result<(), CheckFailure> {
-        let ProbeResponse { status, body, .. } = answer;
+    fn evaluate(&self, reply: &ProbeResponse) -> Result<(), CheckFailure> {
+        let ProbeResponse { status, body, .. } = reply;
         if !self.check.accepts(*status) {
             return Err(CheckFailure::Status { request: self.describe(), status: *status });
         }
@@ -187,12 +187,12 @@ mod tests {
         let target = Target::from(listener.local_addr().unwrap());
         let mut requests = Vec::new();
         let server = async {
-            for answer in responses {
+            for reply in responses {
                 let (mut stream, _) = listener.accept().await.unwrap();
                 let mut request = [0; 1024];
                 let length = stream.read(&mut request).await.unwrap();
                 requests.push(String::from_utf8_lossy(&request[..length]).into_owned());
-                stream.write_all(answer).await.unwrap();
+                stream.write_all(reply).await.unwrap();
             }
             std::future::pending::<()>().await;
         };
@@ -203,8 +203,8 @@ mod tests {
         (result.map_err(|failure| failure.to_string()), requests)
     }
 
-    async fn asked(answer: &[u8]) -> Result<(), String> {
-        checked("127.0.0.1", &HttpCheck::default(), &[answer]).await.0
+    async fn asked(reply: &[u8]) -> Result<(), String> {
+        checked("127.0.0.1", &HttpCheck::default(), &[reply]).await.0
     }
 
     #[tokio::test]

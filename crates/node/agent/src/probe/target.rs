@@ -47,8 +47,8 @@ impl Target {
     ///
     /// A busy guest refuses late, so this waits for a quarter of the check's time `limit`, and at least for 200 ms.
     pub(super) async fn check_forwarded(&self, connection: &TcpStream, limit: Duration) -> Result<(), CheckFailure> {
-        let patience = (limit / 4).max(Duration::from_millis(200));
-        match tokio::time::timeout(patience, connection.peek(&mut [0])).await {
+        let time_limit = (limit / 4).max(Duration::from_millis(200));
+        match tokio::time::timeout(time_limit, connection.peek(&mut [0])).await {
             Ok(Ok(0) | Err(_)) => Err(CheckFailure::Connect {
                 target: self.clone(),
                 source: std::io::ErrorKind::ConnectionRefused.into(),

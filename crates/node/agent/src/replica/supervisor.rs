@@ -50,8 +50,8 @@ pub(crate) async fn await_ready(
     let is_waiting = || spec.sandbox.is_some() && !RunProgress::is_ready(dirs);
     while is_waiting() {
         // A slow start costs few polls, and a fast one is detected quickly.
-        let pause = (started.elapsed() / 32).clamp(Duration::from_millis(5), Duration::from_millis(200));
-        if tokio::time::timeout(pause, watch.ended()).await.is_ok() && is_waiting() {
+        let delay = (started.elapsed() / 32).clamp(Duration::from_millis(5), Duration::from_millis(200));
+        if tokio::time::timeout(delay, watch.ended()).await.is_ok() && is_waiting() {
             return Err(StartError::retryable(wait_for_exit(dirs, spec, &process, &mut watch).await.0));
         }
     }

@@ -123,12 +123,12 @@ impl Servers {
         const MOVE_DELAY: (Duration, Duration) = (Duration::from_secs(8), Duration::from_secs(300));
         const WAIT_TIMEOUT: Duration = Duration::from_secs(1);
         let mut named = self.leader.subscribe();
-        let mut pause = MOVE_DELAY.0;
+        let mut delay = MOVE_DELAY.0;
         loop {
             let leader = named.borrow_and_update().clone();
             let moved = async {
                 let Some(leader) = leader else { return std::future::pending().await };
-                tokio::time::sleep(jitter(pause)).await;
+                tokio::time::sleep(jitter(delay)).await;
                 let client = self.client();
                 let urls = self.client().servers();
                 let at = urls.iter().position(|url| *url == leader)?;
@@ -136,8 +136,8 @@ impl Servers {
                 self.current.send_replace(client.starting_with(at));
                 Some(())
             };
-            pause = tokio::select! {
-                moved = moved => if moved.is_some() { MOVE_DELAY.0 } else { (pause * 2).min(MOVE_DELAY.1) },
+            delay = tokio::select! {
+                moved = moved => if moved.is_some() { MOVE_DELAY.0 } else { (delay * 2).min(MOVE_DELAY.1) },
                 _ = named.changed() => MOVE_DELAY.0,
             };
         }

@@ -72,12 +72,12 @@ impl GenerationWatcher {
                     // There is no node config yet, or no newer one. A server that responds immediately instead of waiting must not be
                     // flooded.
                     if sent.elapsed() < self.timings.retry {
-                        self.pause(own, self.timings.retry).await;
+                        self.delay(own, self.timings.retry).await;
                     }
                 }
                 Err(error) => {
                     tracing::debug!(%error, "cannot fetch the generation");
-                    self.pause(own, retry_delay(self.timings.retry, failures)).await;
+                    self.delay(own, retry_delay(self.timings.retry, failures)).await;
                     failures = failures.saturating_add(1);
                 }
             }
@@ -85,7 +85,7 @@ impl GenerationWatcher {
     }
 
     /// Waits for `length`, or for a quarter of that if a newer generation is known to exist.
-    async fn pause(&mut self, own: GenerationNumber, length: Duration) {
+    async fn delay(&mut self, own: GenerationNumber, length: Duration) {
         tokio::select! {
             () = sleep(length) => {}
             // Without the sleep, a newer generation that is already known would end every pause at once.

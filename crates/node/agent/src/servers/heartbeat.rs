@@ -87,7 +87,7 @@ impl Heartbeats {
         events: mpsc::UnboundedSender<AgentEvent>,
     ) {
         let mut every = self.timings.heartbeat;
-        let mut pace = HeartbeatBackoff::default();
+        let mut backoff = HeartbeatBackoff::default();
         let mut answered = true;
         // The number of the newest report, and whether a server has it already.
         let mut number = 1;
@@ -101,7 +101,7 @@ impl Heartbeats {
         loop {
             let sent = Instant::now();
             let boot = Uptime::now();
-            let patience = pace.timeout();
+            let time_limit = backoff.timeout();
             if report.has_changed().unwrap_or(false) || disk.has_changed() || clock.is_due(every) {
                 number += 1;
                 known = false;
@@ -111,8 +111,8 @@ impl Heartbeats {
             let alive = known.then_some(Alive { started: self.started, number, quiet });
             let overdue = async {
                 // The response nearly always comes in time. The alarm is then set for the next heartbeat already.
-                alarm.at(self.next_after(sent, every).min(sent + patience)).await;
-                alarm.at(sent + patience).await;
+                alarm.at(self.next_after(sent, every).min(sent + time_limit)).await;
+                alarm.at(sent + time_limit).await;
             };
             let server = self.servers.client().preferred();
             let sending = async {
@@ -133,7 +133,7 @@ impl Heartbeats {
                     }
                     known = !reply.unknown;
                     every = reply.every.duration().max(Self::MIN_INTERVAL);
-                    pace.answered(&reply);
+                    backoff.answered(&reply);
                     if let Some(time) = reply.time {
                         clock.record_response(sent, time);
                     }
@@ -143,12 +143,12 @@ impl Heartbeats {
                 }
                 Err(error) => {
                     known &= error.as_ref().is_none_or(ClientError::is_transient);
-                    if error.is_none() && pace.should_fail_over() {
+                    if error.is_none() && backoff.should_fail_over() {
                         self.servers.fail_over();
                     }
                     let is_busy = self.failed(error, std::mem::replace(&mut answered, false));
-                    let pause = pace.failed(is_busy);
-                    sent + if is_busy { pause } else { pause.min(every) }
+                    let delay = backoff.failed(is_busy);
+                    sent + if is_busy { delay } else { delay.min(every) }
                 }
             };
             tokio::select! {

@@ -22,13 +22,13 @@ pub(crate) async fn refresh_server_list(
     servers: Servers,
     mut announced: watch::Receiver<Option<Revision>>,
 ) {
-    let mut pause = INITIAL_JITTER;
+    let mut delay = INITIAL_JITTER;
     loop {
         let part = RandomState::new().hash_one(()) as f64 / u64::MAX as f64;
         let is_known =
             announced.borrow_and_update().is_none_or(|announced| announced == Revision::of(&keyring.content().servers));
         if is_known {
-            pause = INITIAL_JITTER;
+            delay = INITIAL_JITTER;
             tokio::select! {
                 changed = announced.changed() => match changed {
                     Ok(()) => continue,
@@ -40,10 +40,10 @@ pub(crate) async fn refresh_server_list(
             tokio::select! {
                 // This is another change, so the long pauses for the previous one do not apply.
                 Ok(()) = announced.changed() => {
-                    pause = INITIAL_JITTER;
+                    delay = INITIAL_JITTER;
                     continue;
                 }
-                () = tokio::time::sleep(servers.scale_interval(pause).mul_f64(part)) => pause = (pause * 2).min(INTERVAL),
+                () = tokio::time::sleep(servers.scale_interval(delay).mul_f64(part)) => delay = (delay * 2).min(INTERVAL),
             }
         }
         match keyring.discover(&configured).await {

@@ -32,14 +32,14 @@ pub(super) struct ForwardedPort {
 impl ForwardedPort {
     /// Finds a port by its name or number. All replicas of a node share its address, so a port that the replica has not declared may
     /// be that of any other program.
-    pub(super) fn find(replica: RunningReplica, wanted: &str) -> Result<Self, SessionError> {
+    pub(super) fn find(replica: RunningReplica, requested: &str) -> Result<Self, SessionError> {
         let RunningReplica { spec, process, .. } = replica;
-        let found = spec.tcp_ports().find(|(name, number)| name.as_str() == wanted || number.to_string() == wanted);
+        let found = spec.tcp_ports().find(|(name, number)| name.as_str() == requested || number.to_string() == requested);
         let Some(name) = found.map(|(name, _)| name.clone()) else {
             let known: Vec<String> = spec.tcp_ports().map(|(name, number)| format!("{name} ({number})")).collect();
             return Err(SessionError::NoPort {
                 replica: spec.replica,
-                port: wanted.to_owned(),
+                port: requested.to_owned(),
                 known: known.join(", "),
             });
         };

@@ -110,14 +110,14 @@ fn invocation(state: &UnitState) -> Option<String> {
 
 /// Returns the state of the service, retrying until systemd responds.
 async fn show(units: &SystemdUnits) -> UnitState {
-    let mut pause = POLL_BACKOFF.0;
+    let mut delay = POLL_BACKOFF.0;
     loop {
         match units.manager.show(&[&units.service]).await {
             Ok(mut states) => return states.remove(0),
             Err(error) => tracing::warn!("cannot get the state of {} from systemd; retrying: {error}", units.target),
         }
-        sleep(pause).await;
-        pause = (pause * 2).min(MAX_POLL_INTERVAL);
+        sleep(delay).await;
+        delay = (delay * 2).min(MAX_POLL_INTERVAL);
     }
 }
 
@@ -128,7 +128,7 @@ impl UnitWatch {
 
     /// Waits until the service has exited, or until somebody else has restarted it.
     pub(crate) async fn ended(&mut self) {
-        let mut pause = POLL_BACKOFF.0;
+        let mut delay = POLL_BACKOFF.0;
         loop {
             let state = show(&self.units).await;
             if state.has_ended() || self.was_restarted(&state) {
@@ -137,8 +137,8 @@ impl UnitWatch {
             match pidfd(state.main_pid) {
                 Ok(Some(process)) if state.is_up() && !state.has_job => drop(process.readable().await),
                 _ => {
-                    sleep(pause).await;
-                    pause = (pause * 2).min(POLL_BACKOFF.1);
+                    sleep(delay).await;
+                    delay = (delay * 2).min(POLL_BACKOFF.1);
                 }
             }
         }
@@ -183,19 +183,19 @@ fn outcome(spec: &LaunchSpec, state: &UnitState) -> Outcome {
 /// Stops all units that are left of a run, and kills those that do not stop.
 async fn end(spec: &LaunchSpec, units: &SystemdUnits) {
     let all = units.all();
-    let patience = spec.stop_grace.duration() + STOP_TIMEOUT;
+    let time_limit = spec.stop_grace.duration() + STOP_TIMEOUT;
     let begun = Instant::now();
-    let mut pause = POLL_BACKOFF.0;
-    while let Err(error) = units.manager.stop(&all, patience).await {
+    let mut delay = POLL_BACKOFF.0;
+    while let Err(error) = units.manager.stop(&all, time_limit).await {
         tracing::warn!(replica = %spec.replica, "{error}; killing the units");
         units.manager.kill(&all);
         // Units that are already gone cannot be stopped, and need not be.
         let gone = units.manager.show(&all).await.is_ok_and(|states| states.iter().all(UnitState::has_ended));
-        if gone || begun.elapsed() > patience {
+        if gone || begun.elapsed() > time_limit {
             break;
         }
-        sleep(pause).await;
-        pause = (pause * 2).min(MAX_POLL_INTERVAL);
+        sleep(delay).await;
+        delay = (delay * 2).min(MAX_POLL_INTERVAL);
     }
 
     units.delete_secrets();

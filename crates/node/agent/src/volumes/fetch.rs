@@ -73,18 +73,18 @@ pub(super) async fn fetch(
         None => {}
     }
     let begin = Instant::now();
-    let mut heard = Instant::now();
+    let mut last_activity = Instant::now();
     let mut interruptions = 0;
     loop {
         let gives_up = match attempt(id, &fetch, &store, &security, &report).await {
             Ok(()) => return CopyState::Done,
-            Err(FailedAttempt::Unreachable(error)) => (heard.elapsed() > IDLE_TIMEOUT).then_some(error),
+            Err(FailedAttempt::Unreachable(error)) => (last_activity.elapsed() > IDLE_TIMEOUT).then_some(error),
             Err(FailedAttempt::NotReady) => {
-                heard = Instant::now();
+                last_activity = Instant::now();
                 (begin.elapsed() > STOP_TIMEOUT).then(|| "timed out waiting for the replica to stop".to_owned())
             }
             Err(FailedAttempt::Interrupted(error)) => {
-                heard = Instant::now();
+                last_activity = Instant::now();
                 interruptions += 1;
                 tracing::warn!(from = %fetch.from, error, "volume copy interrupted");
                 (interruptions >= MAX_INTERRUPTIONS).then_some(error)
@@ -117,23 +117,23 @@ async fn attempt(
             Http::new(options, Some(keyring.client_config(ExpectedPeer::Node(fetch.from.clone()))))
         }
     };
-    let answer = timeout(RESPONSE_TIMEOUT, send_untrusted(http.client().get(url))).await;
-    let answer = answer.map_err(|_| FailedAttempt::Unreachable("the source node timed out".into()))?;
-    let answer = answer.map_err(|error| FailedAttempt::Unreachable(error.to_string()))?;
-    match answer.status().as_u16() {
+    let reply = timeout(RESPONSE_TIMEOUT, send_untrusted(http.client().get(url))).await;
+    let reply = reply.map_err(|_| FailedAttempt::Unreachable("the source node timed out".into()))?;
+    let reply = reply.map_err(|error| FailedAttempt::Unreachable(error.to_string()))?;
+    match reply.status().as_u16() {
         200 => {}
         503 => return Err(FailedAttempt::NotReady),
         // The other agent may not have the node config yet that lets this node copy.
         status => return Err(FailedAttempt::Unreachable(format!("the source node returned status {status}"))),
     }
-    let size = answer.headers().get(&SIZE_HEADER).and_then(|size| size.to_str().ok()?.parse().ok());
+    let size = reply.headers().get(&SIZE_HEADER).and_then(|size| size.to_str().ok()?.parse().ok());
     let total = size.ok_or_else(|| FailedAttempt::Interrupted("the source node did not report the volume's size".into()))?;
     let staged = staging_directory(store.dirs(), id, fetch.epoch);
     let metadata = VolumeMetadata::new(id, fetch.epoch, VolumeOwner::of(&fetch.replica, false), fetch.key.clone());
     check_space(&store.dirs().volumes(), total)?;
 
     let (near, far) = tokio::io::duplex(BUFFER_SIZE);
-    let body = StreamReader::new(answer.bytes_stream().map_err(io::Error::other));
+    let body = StreamReader::new(reply.bytes_stream().map_err(io::Error::other));
     // If this task is cancelled, the archive ends early, and so does the thread that unpacks it.
     let far = SyncIoBridge::new(far);
     let store = store.clone();

@@ -143,7 +143,7 @@ fn reply(
     unknown: bool,
 ) -> HeartbeatReply {
     let all = endpoints.lock().clone().into_iter();
-    let news =
+    let updates =
         all.filter(|(service, endpoints)| known.get(service).is_some_and(|has| *has != Some(endpoints.revision)));
     let generation = generation.borrow().as_ref().map_or(GenerationNumber::NONE, |generation| generation.number);
     let every = *every.borrow();
@@ -157,7 +157,7 @@ fn reply(
         lease,
         fence: *fence.borrow(),
         unknown,
-        endpoints: news.collect(),
+        endpoints: updates.collect(),
         trust: None,
         servers: None,
     }

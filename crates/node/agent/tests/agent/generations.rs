@@ -101,10 +101,10 @@ async fn without_a_server_the_saved_generation_applies() {
 async fn the_agent_fails_over_from_an_unresponsive_server() {
     let mut fixture = Fixture::new().await;
     // It accepts connections, like the kernel of a frozen server, but never answers.
-    let silent = std::net::TcpListener::bind(("127.0.0.1", 0)).unwrap();
+    let unresponsive = std::net::TcpListener::bind(("127.0.0.1", 0)).unwrap();
     let mut config = fixture.config();
     config.timings.wait = Duration::from_secs(3_600);
-    config.servers.insert(0, format!("http://{}", silent.local_addr().unwrap()));
+    config.servers.insert(0, format!("http://{}", unresponsive.local_addr().unwrap()));
     fixture.start_with(config).await;
     fixture.want(1, &[("web/0", &exec(&["sleep", "1000"]))]);
     fixture.healthy("web/0").await;

@@ -23,12 +23,12 @@ pub(crate) async fn send_request_with(target: SocketAddr, path: &str, head: &str
 
 /// Returns the status and the body of a response, with its chunks joined.
 pub(crate) async fn get(target: SocketAddr, path: &str) -> (u16, Vec<u8>) {
-    let mut answer = Vec::new();
-    send_request(target, path).await.read_to_end(&mut answer).await.unwrap();
-    let end = answer.windows(4).position(|window| window == b"\r\n\r\n").unwrap();
-    let head = String::from_utf8_lossy(&answer[..end]).to_ascii_lowercase();
+    let mut reply = Vec::new();
+    send_request(target, path).await.read_to_end(&mut reply).await.unwrap();
+    let end = reply.windows(4).position(|window| window == b"\r\n\r\n").unwrap();
+    let head = String::from_utf8_lossy(&reply[..end]).to_ascii_lowercase();
     let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-    let body = &answer[end + 4..];
+    let body = &reply[end + 4..];
     (status, if head.contains("transfer-encoding: chunked") { unchunk(body) } else { body.to_vec() })
 }
 

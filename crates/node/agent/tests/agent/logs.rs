@@ -97,9 +97,9 @@ async fn invalid_requests_get_error_responses() {
     // Other users of the machine can also connect to the port.
     let of_cluster = format!("Authorization: Bearer {}\r\n", token().reveal());
     for head in ["", &of_cluster] {
-        let mut answer = String::new();
+        let mut reply = String::new();
         let mut stream = send_request_with(fixture.api(), "/v1/replicas/web/0/logs", head).await;
-        stream.read_to_string(&mut answer).await.unwrap();
-        assert!(answer.starts_with("HTTP/1.1 401 "), "{answer}");
+        stream.read_to_string(&mut reply).await.unwrap();
+        assert!(reply.starts_with("HTTP/1.1 401 "), "{reply}");
     }
 }

@@ -30,9 +30,9 @@ impl Passwd {
 
     /// Returns the account of a listed user.
     pub(super) fn find(&self, user: &SystemUser) -> Option<Account> {
-        let wanted = user.number();
+        let requested = user.number();
         let mut accounts = self.users.lines().filter_map(entry);
-        let mut account = accounts.find(|account| match wanted {
+        let mut account = accounts.find(|account| match requested {
             Some(number) => account.uid == number,
             None => account.name == user.as_str(),
         })?;

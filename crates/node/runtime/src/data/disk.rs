@@ -48,10 +48,10 @@ async fn watch(directory: PathBuf, full: watch::Sender<Option<FullDisk>>) {
         let was_full = full.borrow().is_some();
         // A file system that hangs must not block the heartbeats.
         let Ok(checked) = spawn_blocking(move || check(&path, was_full)).await else { return };
-        let mut pause = MAX_POLL_INTERVAL;
+        let mut delay = MAX_POLL_INTERVAL;
         match checked {
             Ok((free, now)) => {
-                pause = poll_interval(free);
+                delay = poll_interval(free);
                 if now.is_some() != was_full {
                     match &now {
                         Some(disk) => tracing::warn!(free = %disk.free, path = %disk.path, "the disk is nearly full"),
@@ -62,7 +62,7 @@ async fn watch(directory: PathBuf, full: watch::Sender<Option<FullDisk>>) {
             }
             Err(error) => tracing::debug!(%error, "cannot read the disk usage"),
         }
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(delay).await;
     }
 }
 

@@ -90,8 +90,8 @@ async fn run(child: &mut Child, input: &[u8], output: &mut Vec<u8>) -> io::Resul
         let Some(mut stderr) = stderr else { return };
         let mut buffer = [0; CommandSink::MAX_STDERR];
         while let Ok(length @ 1..) = stderr.read(&mut buffer).await {
-            let room = CommandSink::MAX_STDERR - output.len();
-            output.extend_from_slice(&buffer[..length.min(room)]);
+            let capacity = CommandSink::MAX_STDERR - output.len();
+            output.extend_from_slice(&buffer[..length.min(capacity)]);
         }
     };
     let streams = async {

@@ -108,10 +108,10 @@ impl HttpSink {
             true => Failure::new(format!("request to {} timed out", self.url)),
             false => Failure::new(format!("{}: {}", self.url, root_cause(&error))),
         };
-        let answer = self.network.send(request.timeout(self.request_timeout)).await.map_err(failed)?;
-        let status = answer.status();
-        let pause = answer.headers().get(RETRY_AFTER).cloned();
-        let text = read_body(answer, Self::MAX_RESPONSE_BYTES).await;
+        let reply = self.network.send(request.timeout(self.request_timeout)).await.map_err(failed)?;
+        let status = reply.status();
+        let delay = reply.headers().get(RETRY_AFTER).cloned();
+        let text = read_body(reply, Self::MAX_RESPONSE_BYTES).await;
         if status.is_success() {
             // The status has acknowledged the lines, even if the body is truncated.
             return Ok(match self.format {
@@ -127,9 +127,9 @@ impl HttpSink {
                 Err(SendError::Refused(reason))
             }
             _ => {
-                let seconds = pause.and_then(|pause| pause.to_str().ok()?.parse().ok());
+                let seconds = delay.and_then(|delay| delay.to_str().ok()?.parse().ok());
                 let reason = format!("{} returned {reason}", self.url);
-                Err(Failure { reason, pause: seconds.map(Duration::from_secs) }.into())
+                Err(Failure { reason, delay: seconds.map(Duration::from_secs) }.into())
             }
         }
     }

@@ -49,7 +49,7 @@ pub(super) enum Destination {
 pub(super) struct Failure {
     pub(super) reason: String,
     /// The retry delay that the destination has requested.
-    pub(super) pause: Option<Duration>,
+    pub(super) delay: Option<Duration>,
 }
 
 /// An error while sending a batch.
@@ -70,7 +70,7 @@ pub(super) struct Rejections {
 
 impl Failure {
     pub(super) fn new(reason: impl Into<String>) -> Self {
-        Self { reason: reason.into(), pause: None }
+        Self { reason: reason.into(), delay: None }
     }
 }
 
@@ -129,7 +129,7 @@ impl Destination {
     }
 
     /// Returns the flush interval.
-    pub(super) const fn pause(&self) -> Duration {
+    pub(super) const fn delay(&self) -> Duration {
         match self {
             Self::Http(_) => Duration::ZERO,
             // Each attempt is a connection or a process of its own.
@@ -154,29 +154,29 @@ pub(super) async fn deliver(destination: &mut Destination, lines: &[LogLine]) ->
     /// The request and time limits for bisecting. After that, a rejected batch is dropped whole.
     const BISECT_LIMITS: (u32, Duration) = (64, Duration::from_secs(60));
     let begun = Instant::now();
-    let mut refusals = Rejections::default();
+    let mut rejections = Rejections::default();
     let mut parts = vec![lines];
     let mut attempts = 0;
     while let Some(part) = parts.pop() {
         attempts += 1;
         match destination.send(part).await {
             Ok(Rejections { lines, reason }) => {
-                refusals.lines += lines;
-                refusals.reason = reason.or(refusals.reason);
+                rejections.lines += lines;
+                rejections.reason = reason.or(rejections.reason);
             }
             Err(SendError::Refused(reason)) => {
                 if part.len() > 1 && attempts < BISECT_LIMITS.0 && begun.elapsed() < BISECT_LIMITS.1 {
                     let (first, second) = part.split_at(part.len() / 2);
                     parts.extend([second, first]);
                 } else {
-                    refusals.lines += part.len() as u64;
-                    refusals.reason = Some(reason);
+                    rejections.lines += part.len() as u64;
+                    rejections.reason = Some(reason);
                 }
             }
             Err(SendError::Failed(failure)) => return Err(failure),
         }
     }
-    Ok(refusals)
+    Ok(rejections)
 }
 
 /// Returns the root cause of an error, which is usually the most specific message.

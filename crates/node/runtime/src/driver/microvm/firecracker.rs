@@ -98,9 +98,9 @@ async fn put(path: &str, body: Value) -> io::Result<()> {
         tokio::spawn(connection);
         let request = hyper::Request::put(path).header(HOST, "localhost").header(CONTENT_TYPE, "application/json");
         let request = request.body(Full::new(Bytes::from(body.to_string()))).map_err(io::Error::other)?;
-        let answer = sender.send_request(request).await.map_err(io::Error::other)?;
-        let status = answer.status();
-        let body = Limited::new(answer.into_body(), 64 << 10).collect().await.map_err(io::Error::other)?;
+        let reply = sender.send_request(request).await.map_err(io::Error::other)?;
+        let status = reply.status();
+        let body = Limited::new(reply.into_body(), 64 << 10).collect().await.map_err(io::Error::other)?;
         io::Result::Ok((status, body.to_bytes()))
     };
     let answered = tokio::time::timeout(TIMEOUT, exchange).await.map_err(io::Error::from).flatten();

@@ -133,17 +133,17 @@ impl NodeImage {
             fs::write(blobs.join(hash.hex()), &text).map(|()| (hash, describe(kind, hash, text.len() as u64)))
         };
         let mut layers = Vec::new();
-        let mut room = MAX_IMAGE_BYTES;
+        let mut capacity = MAX_IMAGE_BYTES;
         let draft = directory.join("layer");
         for layer in &self.layers {
             let from = BufReader::new(File::open(regular_file(layer.clone())?)?);
             let to = BufWriter::with_capacity(1 << 20, SpaceLimitedFile { file: File::create(&draft)?, disk });
-            icefield_archive::clean_layer(from, to, room)?;
+            icefield_archive::clean_layer(from, to, capacity)?;
             let hash = Hash::read(File::open(&draft)?)?;
             let size = fs::metadata(&draft)?.len();
             fs::rename(&draft, blobs.join(hash.hex()))?;
             layers.push(describe("layer.v1.tar", hash, size));
-            room = room.saturating_sub(size);
+            capacity = capacity.saturating_sub(size);
         }
         let given = self.read_config()?;
         let settings = self.settings()?;

@@ -147,9 +147,9 @@ async fn request(request: &Value) -> io::Result<Value> {
         let mut stream = UnixStream::connect(SOCKET).await?;
         stream.write_all(request.to_string().as_bytes()).await?;
         stream.shutdown().await?;
-        let mut answer = Vec::new();
-        stream.take(64 << 10).read_to_end(&mut answer).await?;
-        Ok(serde_json::from_slice(&answer)?)
+        let mut reply = Vec::new();
+        stream.take(64 << 10).read_to_end(&mut reply).await?;
+        Ok(serde_json::from_slice(&reply)?)
     };
     tokio::time::timeout(TIMEOUT, exchange).await?
 }
