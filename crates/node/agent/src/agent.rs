@@ -63,8 +63,8 @@ impl Agent {
         removal::delete_removed(&dirs);
         icefield_runtime::data::trash::empty(&dirs);
         let generation = GenerationSelector::open(&dirs, config.node.clone(), config.timings.clone());
-        if let Some(plan) = generation.plan().filter(|plan| plan.node != config.node) {
-            return Err(AgentError::OtherNode { directory: data, owner: plan.node.clone(), node: config.node });
+        if let Some(node_config) = generation.node_config().filter(|node_config| node_config.node != config.node) {
+            return Err(AgentError::OtherNode { directory: data, owner: node_config.node.clone(), node: config.node });
         }
         if let (ServiceUsers::Own { .. }, Some(path)) = (&config.users, config.base_env.get_mut("PATH")) {
             *path = access::path_for_services(path);

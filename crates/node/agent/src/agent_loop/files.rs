@@ -37,11 +37,11 @@ impl AgentLoop {
 
     /// Updates the files of running replicas. Templates are rendered in the background, and only if their input has changed.
     fn check_files(&mut self) {
-        let Some(plan) = self.generation.plan() else { return };
+        let Some(node_config) = self.generation.node_config() else { return };
         let mut drafted = Vec::new();
         let mut is_rendering = false;
         for (id, run) in self.runs.iter() {
-            if !has_current_files(id, run, plan) || self.state.waits_for(id).is_some() {
+            if !has_current_files(id, run, node_config) || self.state.waits_for(id).is_some() {
                 continue;
             }
             if self.renderer.is_busy(id) {
@@ -50,7 +50,7 @@ impl AgentLoop {
             }
             let drafts = {
                 let LaunchSpec { replica: started_as, incarnation, .. } = &*run.spec;
-                self.launcher.draft_files(plan, id, started_as, incarnation, &self.requirements.secrets)
+                self.launcher.draft_files(node_config, id, started_as, incarnation, &self.requirements.secrets)
             };
             drafted.push((id.clone(), run.spec.run, run.rendered_from, drafts));
         }
@@ -144,9 +144,9 @@ impl AgentLoop {
 }
 
 /// True if a running replica has files and matches the node config.
-fn has_current_files(id: &ReplicaId, run: &Run, plan: &NodeConfig) -> bool {
+fn has_current_files(id: &ReplicaId, run: &Run, node_config: &NodeConfig) -> bool {
     let has_files =
-        plan.unit(id).is_some_and(|planned| !planned.unit.files.is_empty()) || plan.gateways.contains_key(&id.service);
+        node_config.unit(id).is_some_and(|planned| !planned.unit.files.is_empty()) || node_config.gateways.contains_key(&id.service);
     let is_current = |revision| revision == run.spec.incarnation.revision;
-    run.process.is_some() && has_files && plan.replicas.get(id).is_some_and(|replica| is_current(replica.revision))
+    run.process.is_some() && has_files && node_config.replicas.get(id).is_some_and(|replica| is_current(replica.revision))
 }

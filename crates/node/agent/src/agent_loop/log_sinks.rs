@@ -22,9 +22,9 @@ pub(super) fn context(config: &AgentConfig) -> NodeContext {
 impl AgentLoop {
     /// Starts, reconfigures and stops the workers to match the current generation and its replicas.
     pub(super) fn update_log_sinks(&mut self) {
-        let Some(plan) = self.generation.plan() else { return };
+        let Some(node_config) = self.generation.node_config() else { return };
         let runs = &self.runs;
-        self.log_sinks.update(plan, &self.requirements.secrets, &self.teams, |sink| {
+        self.log_sinks.update(node_config, &self.requirements.secrets, &self.teams, |sink| {
             runs.iter().any(|(id, run)| run.process.is_some() && sink.covers(&id.service))
         });
     }

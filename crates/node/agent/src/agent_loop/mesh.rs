@@ -53,8 +53,8 @@ fn published(book: Option<&AddressBook>) -> Arc<MeshTargets> {
 }
 
 /// Returns the TCP ports of a replica. A team may have declared UDP ports before the cluster got its mesh.
-fn tcp_ports(plan: &NodeConfig, id: &ReplicaId, replica: &PlannedReplica) -> impl Iterator<Item = (u16, Name)> {
-    let udp: Vec<&Name> = plan.unit(id).into_iter().flat_map(|planned| planned.unit.udp_ports()).collect();
+fn tcp_ports(node_config: &NodeConfig, id: &ReplicaId, replica: &PlannedReplica) -> impl Iterator<Item = (u16, Name)> {
+    let udp: Vec<&Name> = node_config.unit(id).into_iter().flat_map(|planned| planned.unit.udp_ports()).collect();
     replica.ports.iter().filter(move |(name, _)| !udp.contains(name)).map(|(name, number)| (*number, name.clone()))
 }
 
@@ -66,9 +66,9 @@ fn shares_machine(address: &str) -> bool {
 impl AgentLoop {
     /// Applies the mesh settings of the current node config, and updates the endpoint files.
     pub(super) fn plan_mesh(&mut self) {
-        let (Some(plan), dirs) = (self.generation.plan(), &self.launcher.dirs) else { return };
-        let firewall = self.firewall(&plan.address);
-        let book = plan.mesh.as_ref().map(|mesh| {
+        let (Some(node_config), dirs) = (self.generation.node_config(), &self.launcher.dirs) else { return };
+        let firewall = self.firewall(&node_config.address);
+        let book = node_config.mesh.as_ref().map(|mesh| {
             let book = self.mesh.book.clone().unwrap_or_default().with(&mesh.targets, firewall.is_some());
             AddressBook { is_published: book.is_published || self.mesh.state.served.is_some(), ..book }
         });
@@ -81,19 +81,19 @@ impl AgentLoop {
             }
             None => self.mesh.state = MeshState::default(),
         }
-        let proxy = plan.replicas.keys().find(|id| id.service == *Mesh::NAME);
-        self.mesh.planned = plan.mesh.as_deref().zip(book.as_ref()).map(|(mesh, book)| MeshInput {
-            config: self.mesh_config(plan, mesh, book),
-            zone: plan.zone.clone(),
-            replicas: plan.replicas.keys().filter(|id| mesh.involves(&id.service)).cloned().collect(),
-            proxy: proxy.map(|id| (id.clone(), self.user_of(plan, id))),
+        let proxy = node_config.replicas.keys().find(|id| id.service == *Mesh::NAME);
+        self.mesh.planned = node_config.mesh.as_deref().zip(book.as_ref()).map(|(mesh, book)| MeshInput {
+            config: self.mesh_config(node_config, mesh, book),
+            zone: node_config.zone.clone(),
+            replicas: node_config.replicas.keys().filter(|id| mesh.involves(&id.service)).cloned().collect(),
+            proxy: proxy.map(|id| (id.clone(), self.user_of(node_config, id))),
             firewall,
-            listeners: self.listeners(plan, mesh),
-            memory: proxy.and_then(|id| plan.unit(id)).map(|planned| planned.unit.memory).unwrap_or_default(),
+            listeners: self.listeners(node_config, mesh),
+            memory: proxy.and_then(|id| node_config.unit(id)).map(|planned| planned.unit.memory).unwrap_or_default(),
             is_closed: !mesh.permissive && book.is_published,
         });
         set(&self.mesh.published, published(book.as_ref()));
-        self.requirements.use_endpoints(plan, Arc::clone(&self.mesh.published.borrow()));
+        self.requirements.use_endpoints(node_config, Arc::clone(&self.mesh.published.borrow()));
         self.update_mesh();
         if book.is_none() {
             self.remove_mesh();
@@ -118,30 +118,30 @@ impl AgentLoop {
         Some(Firewall { program: can.then(|| host.tool("nft").ok())?? })
     }
 
-    fn user_of(&self, plan: &NodeConfig, id: &ReplicaId) -> Option<u32> {
-        self.launcher.accounts.user_of(&id.service, &plan.unit(id)?.unit)
+    fn user_of(&self, node_config: &NodeConfig, id: &ReplicaId) -> Option<u32> {
+        self.launcher.accounts.user_of(&id.service, &node_config.unit(id)?.unit)
     }
 
-    fn listeners(&self, plan: &NodeConfig, mesh: &PlannedMesh) -> BTreeMap<u16, u32> {
+    fn listeners(&self, node_config: &NodeConfig, mesh: &PlannedMesh) -> BTreeMap<u16, u32> {
         let mut listeners = BTreeMap::new();
-        for (id, replica) in &plan.replicas {
-            let is_guarded = match plan.unit(id).map(|planned| &planned.unit.run) {
+        for (id, replica) in &node_config.replicas {
+            let is_guarded = match node_config.unit(id).map(|planned| &planned.unit.run) {
                 Some(Run::Mesh {}) => true,
                 // These choose their users themselves.
                 Some(Run::Container(container)) if container.host_network => false,
                 _ => mesh.members.contains_key(&id.service),
             };
-            let user = is_guarded.then(|| self.user_of(plan, id)).flatten();
-            listeners.extend(tcp_ports(plan, id, replica).filter_map(|(port, _)| Some((port, user?))));
+            let user = is_guarded.then(|| self.user_of(node_config, id)).flatten();
+            listeners.extend(tcp_ports(node_config, id, replica).filter_map(|(port, _)| Some((port, user?))));
         }
         listeners
     }
 
-    fn mesh_config(&self, plan: &NodeConfig, mesh: &PlannedMesh, book: &AddressBook) -> MeshConfig {
+    fn mesh_config(&self, node_config: &NodeConfig, mesh: &PlannedMesh, book: &AddressBook) -> MeshConfig {
         let mut local: BTreeMap<ServiceName, LocalService> = BTreeMap::new();
         let mut users: BTreeMap<u32, BTreeSet<&ServiceName>> = BTreeMap::new();
-        for (id, replica) in &plan.replicas {
-            if let Some(user) = self.user_of(plan, id) {
+        for (id, replica) in &node_config.replicas {
+            if let Some(user) = self.user_of(node_config, id) {
                 users.entry(user).or_default().insert(&id.service);
             }
             if mesh.involves(&id.service) {
@@ -149,7 +149,7 @@ impl AgentLoop {
                 own.directories.insert(self.launcher.dirs.replica(id).root().to_owned());
                 if let Some(rules) = mesh.members.get(&id.service) {
                     own.allow.clone_from(rules);
-                    own.ports.extend(tcp_ports(plan, id, replica));
+                    own.ports.extend(tcp_ports(node_config, id, replica));
                 }
             }
         }
@@ -158,7 +158,7 @@ impl AgentLoop {
                 own.users.insert(user);
             }
         }
-        let address = plan.address.clone();
+        let address = node_config.address.clone();
         let targets = book.targets.clone();
         MeshConfig {
             address,
@@ -172,16 +172,16 @@ impl AgentLoop {
 
     /// Sends the certificate manager the desired mesh config, including terminating replicas and container addresses.
     pub(super) fn update_mesh(&self) {
-        let Some((mut input, plan)) = self.mesh.planned.clone().zip(self.generation.plan()) else {
+        let Some((mut input, node_config)) = self.mesh.planned.clone().zip(self.generation.node_config()) else {
             return set(&self.mesh.input, None);
         };
         let before = self.mesh.input.borrow().as_ref().map(|before| before.config.clone());
         let config = &mut input.config;
         let mut ports: BTreeSet<u16> =
-            plan.replicas.values().flat_map(|replica| replica.ports.values().copied()).collect();
+            node_config.replicas.values().flat_map(|replica| replica.ports.values().copied()).collect();
         for (id, run) in self.runs.iter().filter(|(_, run)| run.process.is_some()) {
             let incarnation = &run.spec.incarnation;
-            let is_ending = plan.replicas.get(id).is_none_or(|replica| replica.revision != incarnation.revision);
+            let is_ending = node_config.replicas.get(id).is_none_or(|replica| replica.revision != incarnation.revision);
             if let Some((before, known)) =
                 before.as_ref().and_then(|before| Some((before, before.local.get(&id.service)?)))
                 && is_ending
@@ -249,8 +249,8 @@ impl AgentLoop {
 
     /// Returns the reason why the mesh is degraded on this node.
     pub(super) fn mesh_problem(&self) -> Option<String> {
-        let (plan, planned) = self.generation.plan().zip(self.mesh.planned.as_ref())?;
-        let is_open = planned.is_closed && planned.firewall.is_none() && !shares_machine(&plan.address);
+        let (node_config, planned) = self.generation.node_config().zip(self.mesh.planned.as_ref())?;
+        let is_open = planned.is_closed && planned.firewall.is_none() && !shares_machine(&node_config.address);
         let open = "the mesh can be bypassed: firewalling service ports needs root and nft (Debian: apt install nftables)";
         self.mesh.state.problem.clone().or_else(|| is_open.then(|| open.into()))
     }

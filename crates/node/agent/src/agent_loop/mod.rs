@@ -280,19 +280,19 @@ impl AgentLoop {
         self.generation.begin(self.now());
         let had_mesh = !self.mesh.published.borrow().is_empty();
         self.plan_mesh();
-        if let Some(plan) = self.generation.plan() {
-            self.copies.sync(&plan.fetches);
-            self.clock.iter().for_each(|clock| clock.set_receiver(plan.receiver.as_ref()));
+        if let Some(node_config) = self.generation.node_config() {
+            self.copies.sync(&node_config.fetches);
+            self.clock.iter().for_each(|clock| clock.set_receiver(node_config.receiver.as_ref()));
         }
-        if let Some(plan) = self.generation.plan() {
-            self.meter.facts().sync(plan, &self.launcher.dirs, &self.state);
+        if let Some(node_config) = self.generation.node_config() {
+            self.meter.facts().sync(node_config, &self.launcher.dirs, &self.state);
         }
         self.sizes.schedule(self.now());
         self.volume_scans.request();
         self.request_missing();
         self.update_log_sinks();
         // Routes and the addresses of the mesh change while replicas run.
-        if had_mesh || self.generation.plan().is_some_and(|plan| !plan.gateways.is_empty() || plan.mesh.is_some()) {
+        if had_mesh || self.generation.node_config().is_some_and(|node_config| !node_config.gateways.is_empty() || node_config.mesh.is_some()) {
             self.schedule_file_check();
         }
         self.release_closures();
@@ -312,9 +312,9 @@ impl AgentLoop {
         self.hold_replicas();
         loop {
             let now = self.now();
-            let desired = match self.generation.plan() {
+            let desired = match self.generation.node_config() {
                 _ if self.stopping => NodeTarget::Stopped,
-                Some(plan) => NodeTarget::Plan(plan),
+                Some(node_config) => NodeTarget::Plan(node_config),
                 None => NodeTarget::Unknown,
             };
             let (actions, next) = decide(desired, &mut self.state, now);

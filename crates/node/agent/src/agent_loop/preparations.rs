@@ -38,16 +38,16 @@ struct Preparation {
 }
 
 impl Preparations {
-    /// Starts to prepare the units of `plan` that need it. `has_files` is true for a unit whose packages and closures are there.
+    /// Starts to prepare the units of `node_config` that need it. `has_files` is true for a unit whose packages and closures are there.
     pub(super) fn request(
         &mut self,
-        plan: &NodeConfig,
+        node_config: &NodeConfig,
         drivers: &Arc<Drivers>,
         has_files: impl Fn(&Unit) -> bool,
         tasks: &mut Tasks,
     ) {
-        self.units.retain(|revision, _| plan.units.contains_key(revision));
-        for (revision, planned) in &plan.units {
+        self.units.retain(|revision, _| node_config.units.contains_key(revision));
+        for (revision, planned) in &node_config.units {
             // A unit without a driver fails at its start, which says what is missing.
             let Some(driver) = planned.unit.run.is_sandboxed().then(|| drivers.of(&planned.unit).ok()).flatten() else {
                 continue;
@@ -63,7 +63,7 @@ impl Preparations {
             };
             let revision = *revision;
             let unit = Arc::clone(&planned.unit);
-            let system = plan.system.clone();
+            let system = node_config.system.clone();
             let driver_lock = Arc::clone(&self.driver_lock);
             let drivers = Arc::clone(drivers);
             tasks.spawn(async move {

@@ -16,8 +16,8 @@ use crate::replica::{NumberedRunEvent, RunEvent, used_ports_from};
 impl AgentLoop {
     /// Begins to start a replica: immediately, or after its templates are rendered.
     pub(super) fn start(&mut self, id: &ReplicaId, incarnation: Incarnation) -> Result<(), StartError> {
-        let plan = self.generation.plan().ok_or_else(|| StartError::retryable("no node config has been received"))?;
-        let drafts = self.launcher.draft_files(plan, id, id, &incarnation, &self.requirements.secrets)?;
+        let node_config = self.generation.node_config().ok_or_else(|| StartError::retryable("no node config has been received"))?;
+        let drafts = self.launcher.draft_files(node_config, id, id, &incarnation, &self.requirements.secrets)?;
         if drafts.have_templates() {
             self.renderer.render(id, drafts, RenderPurpose::Start(incarnation), &mut self.tasks);
             return Ok(());
@@ -36,16 +36,16 @@ impl AgentLoop {
         files: &[RenderedFile],
         rendered_from: Option<Revision>,
     ) -> Result<(), StartError> {
-        let plan = self.generation.plan().ok_or_else(|| StartError::retryable("no node config has been received"))?;
-        if !plan.replicas.get(id).is_some_and(|desired| incarnation.is_of(plan, desired)) {
+        let node_config = self.generation.node_config().ok_or_else(|| StartError::retryable("no node config has been received"))?;
+        if !node_config.replicas.get(id).is_some_and(|desired| incarnation.is_of(node_config, desired)) {
             return Err(StartError::retryable("the node config changed while the replica's files were being rendered"));
         }
-        if let Some((replica, planned)) = plan.replicas.get(id).zip(plan.unit(id)) {
+        if let Some((replica, planned)) = node_config.replicas.get(id).zip(node_config.unit(id)) {
             self.check_volumes(&planned.unit, replica)?;
         }
         let parameters =
             self.runs.next_parameters(self.state.restarts(id), self.state.failures(id), self.meter.facts().span(id));
-        let spec = self.launcher.prepare(plan, id, incarnation, (&self.requirements.secrets, files), parameters)?;
+        let spec = self.launcher.prepare(node_config, id, incarnation, (&self.requirements.secrets, files), parameters)?;
         self.runs.start(spec, self.launcher.dirs.replica(id), rendered_from, &mut self.tasks);
         Ok(())
     }
@@ -66,8 +66,8 @@ impl AgentLoop {
     /// True if a port that `id` needs is a dynamic one, and no other replica on this node has it. A replica that is being stopped
     /// still has its port, though the servers may have given it to another one.
     fn is_foreign(&self, id: &ReplicaId, port: u16) -> bool {
-        let Some(plan) = self.generation.plan() else { return false };
-        let (Some(replica), Some(planned)) = (plan.replicas.get(id), plan.unit(id)) else { return false };
+        let Some(node_config) = self.generation.node_config() else { return false };
+        let (Some(replica), Some(planned)) = (node_config.replicas.get(id), node_config.unit(id)) else { return false };
         let mut names = replica.ports.iter().filter(|(_, number)| **number == port).map(|(name, _)| name);
         names.any(|name| planned.unit.ports.get(name) == Some(&Port::Dynamic)) && !self.runs.use_port(port)
     }
@@ -134,7 +134,7 @@ impl AgentLoop {
 
     /// Returns a message about the user and the memory of a running replica, if there is anything to say.
     pub(super) fn message_about(&self, id: &ReplicaId) -> Option<String> {
-        let planned = self.generation.plan().and_then(|plan| plan.unit(id));
+        let planned = self.generation.node_config().and_then(|node_config| node_config.unit(id));
         let user = planned.and_then(|planned| self.launcher.accounts.message(&planned.unit));
         let memory = self.runs.get(id).and_then(|run| run.oom_kills.message.clone());
         let all: Vec<String> = [memory, user].into_iter().flatten().collect();

@@ -68,7 +68,7 @@ impl AgentLoop {
 
     /// Returns a warning if the node config names a system but activation is disabled.
     fn without_activation(&self) -> Option<String> {
-        let desired = self.generation.plan()?.nixos.as_ref()?;
+        let desired = self.generation.node_config()?.nixos.as_ref()?;
         if self.system.is_active() {
             return None;
         }

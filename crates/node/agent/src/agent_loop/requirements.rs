@@ -57,20 +57,20 @@ impl Requirements {
         is_low || errors.any(|error| error.to_lowercase().contains("no space left on device"))
     }
 
-    /// Ensures that there are files with the endpoints of the services that `plan` uses, and of no others.
-    pub(super) fn use_endpoints(&mut self, plan: &NodeConfig, mesh: Arc<MeshTargets>) {
-        self.endpoints.use_only(used_services(&self.dirs, plan), mesh);
+    /// Ensures that there are files with the endpoints of the services that `node_config` uses, and of no others.
+    pub(super) fn use_endpoints(&mut self, node_config: &NodeConfig, mesh: Arc<MeshTargets>) {
+        self.endpoints.use_only(used_services(&self.dirs, node_config), mesh);
     }
 
-    /// Requests the secrets and closures that `plan` lacks. Returns the replicas that cannot start yet, each with what it waits for.
-    fn request_missing(&mut self, plan: &NodeConfig) -> BTreeMap<ReplicaId, String> {
-        set(&self.missing_secrets, self.secrets.retain_planned(plan));
-        set(&self.missing_closures, self.closures.missing(&planned_closures(plan)));
+    /// Requests the secrets and closures that `node_config` lacks. Returns the replicas that cannot start yet, each with what it waits for.
+    fn request_missing(&mut self, node_config: &NodeConfig) -> BTreeMap<ReplicaId, String> {
+        set(&self.missing_secrets, self.secrets.retain_planned(node_config));
+        set(&self.missing_closures, self.closures.missing(&planned_closures(node_config)));
         let mut waiting = BTreeMap::new();
-        for (id, replica) in &plan.replicas {
-            let Some(planned) = plan.unit(id) else { continue };
-            let reason = self.missing_reason(id, &planned.unit, &plan.system);
-            let reason = reason.or_else(|| self.missing_of_gateway(id, plan));
+        for (id, replica) in &node_config.replicas {
+            let Some(planned) = node_config.unit(id) else { continue };
+            let reason = self.missing_reason(id, &planned.unit, &node_config.system);
+            let reason = reason.or_else(|| self.missing_of_gateway(id, node_config));
             if let Some(reason) = reason.or_else(|| self.preparations.missing_reason(&replica.revision)) {
                 waiting.insert(id.clone(), reason);
             }
@@ -79,8 +79,8 @@ impl Requirements {
     }
 
     /// Returns what a gateway's routes are waiting for. A running replica keeps its old routes until then, so that none lacks an upstream.
-    fn missing_of_gateway(&self, id: &ReplicaId, plan: &NodeConfig) -> Option<String> {
-        let planned = plan.gateways.get(&id.service)?;
+    fn missing_of_gateway(&self, id: &ReplicaId, node_config: &NodeConfig) -> Option<String> {
+        let planned = node_config.gateways.get(&id.service)?;
         if let Err(error) = self.secrets.values_for_gateway(planned) {
             return Some(error.to_string());
         }
@@ -111,26 +111,26 @@ impl Requirements {
 impl AgentLoop {
     /// Finds the replicas that cannot start yet because closures, secrets or endpoints are missing, and requests those.
     pub(super) fn request_missing(&mut self) {
-        let Some(plan) = self.generation.plan() else { return };
+        let Some(node_config) = self.generation.node_config() else { return };
         let Requirements { closures, preparations, .. } = &mut self.requirements;
-        let has_files = |unit: &Unit| closures.missing_reason(unit, &plan.system).is_none();
-        preparations.request(plan, &self.launcher.drivers, has_files, &mut self.tasks);
-        let mut waiting = self.requirements.request_missing(plan);
+        let has_files = |unit: &Unit| closures.missing_reason(unit, &node_config.system).is_none();
+        preparations.request(node_config, &self.launcher.drivers, has_files, &mut self.tasks);
+        let mut waiting = self.requirements.request_missing(node_config);
         waiting.extend(self.request_firewall());
-        self.teams.extend(&plan.teams);
-        waiting.extend(self.runs.waiting_for_termination(plan, &self.teams));
-        waiting.extend(self.runs.waiting_for_ports(plan));
+        self.teams.extend(&node_config.teams);
+        waiting.extend(self.runs.waiting_for_termination(node_config, &self.teams));
+        waiting.extend(self.runs.waiting_for_ports(node_config));
         waiting.extend(self.waiting_for_volumes());
-        if plan.mesh.is_some() {
-            for id in plan.replicas.keys() {
-                if let Some(reason) = plan.unit(id).and_then(|planned| self.mesh.missing_reason(id, &planned.unit)) {
+        if node_config.mesh.is_some() {
+            for id in node_config.replicas.keys() {
+                if let Some(reason) = node_config.unit(id).and_then(|planned| self.mesh.missing_reason(id, &planned.unit)) {
                     waiting.entry(id.clone()).or_insert(reason);
                 }
             }
         }
         for (id, reason) in &waiting {
             // After a restart of the agent, everything is missing for a moment, also for the replicas that run.
-            let runs = plan.replicas.get(id).is_some_and(|replica| self.state.runs(id, &replica.revision));
+            let runs = node_config.replicas.get(id).is_some_and(|replica| self.state.runs(id, &replica.revision));
             if !runs && self.state.waits_for(id) != Some(reason) {
                 tracing::info!(replica = %id, "cannot start yet: {reason}");
             }
@@ -141,8 +141,8 @@ impl AgentLoop {
     /// Removes the GC roots of closures that no retained generation or running replica uses. Under disk pressure, past generations lose
     /// theirs too: the servers still have them.
     pub(super) fn release_closures(&mut self) {
-        let Some(plan) = self.generation.plan() else { return };
-        let mut desired = planned_closures(plan);
+        let Some(node_config) = self.generation.node_config() else { return };
+        let mut desired = planned_closures(node_config);
         let planned = desired.len();
         let lacks_space = self.requirements.lacks_space();
         if !lacks_space {

@@ -79,39 +79,39 @@ impl Runs {
         running.flat_map(|run| run.spec.incarnation.ports.values().copied())
     }
 
-    /// Returns the replicas of `plan` with a port that a replica outside it still has, each with the reason to wait.
-    pub(super) fn waiting_for_ports(&self, plan: &NodeConfig) -> BTreeMap<ReplicaId, String> {
-        let stopping = self.runs.iter().filter(|(id, run)| run.process.is_some() && !plan.replicas.contains_key(id));
+    /// Returns the replicas of `node_config` with a port that a replica outside it still has, each with the reason to wait.
+    pub(super) fn waiting_for_ports(&self, node_config: &NodeConfig) -> BTreeMap<ReplicaId, String> {
+        let stopping = self.runs.iter().filter(|(id, run)| run.process.is_some() && !node_config.replicas.contains_key(id));
         let holders: BTreeMap<u16, &ReplicaId> =
             stopping.flat_map(|(id, run)| run.spec.incarnation.ports.values().map(move |port| (*port, id))).collect();
-        let waiting = plan.replicas.iter().filter_map(|(id, replica)| {
+        let waiting = node_config.replicas.iter().filter_map(|(id, replica)| {
             let (port, holder) = replica.ports.values().find_map(|port| holders.get_key_value(port))?;
             Some((id.clone(), format!("waiting for port {port}, until {holder} has stopped")))
         });
         waiting.collect()
     }
 
-    /// Returns the new replicas of teams whose terminating replicas hold more memory than `plan` gives the team, each with the reason
+    /// Returns the new replicas of teams whose terminating replicas hold more memory than `node_config` gives the team, each with the reason
     /// to wait. The leader has already released their quota, so a tenant could pile them up.
-    pub(super) fn waiting_for_termination(&self, plan: &NodeConfig, teams: &Teams) -> BTreeMap<ReplicaId, String> {
+    pub(super) fn waiting_for_termination(&self, node_config: &NodeConfig, teams: &Teams) -> BTreeMap<ReplicaId, String> {
         const SLOW_SHUTDOWN: Millis = Millis::new(15_000);
         let is_running = |id| self.runs.get(id).is_some_and(|run| run.process.is_some());
         let mut excess = BTreeMap::<String, i128>::new();
-        for (id, run) in self.runs.iter().filter(|(id, _)| is_running(*id) && !plan.replicas.contains_key(id)) {
+        for (id, run) in self.runs.iter().filter(|(id, _)| is_running(*id) && !node_config.replicas.contains_key(id)) {
             if let Some(team) = teams.of(&id.service)
                 && run.spec.drain.max(run.spec.stop_grace) > SLOW_SHUTDOWN
             {
                 *excess.entry(team).or_default() += i128::from(run.spec.memory.get());
             }
         }
-        for id in plan.replicas.keys() {
+        for id in node_config.replicas.keys() {
             if let Some(excess) = teams.of(&id.service).and_then(|team| excess.get_mut(&team)) {
-                *excess -= plan.unit(id).map_or(0, |planned| i128::from(planned.unit.memory.get()));
+                *excess -= node_config.unit(id).map_or(0, |planned| i128::from(planned.unit.memory.get()));
             }
         }
         let has_excess =
             |id: &ReplicaId| teams.of(&id.service).and_then(|team| excess.get(&team)).is_some_and(|bytes| *bytes > 0);
-        let waiting = plan.replicas.keys().filter(|id| has_excess(id) && !is_running(*id));
+        let waiting = node_config.replicas.keys().filter(|id| has_excess(id) && !is_running(*id));
         waiting.map(|id| (id.clone(), "waiting for its team's terminating replicas on this node".into())).collect()
     }
 

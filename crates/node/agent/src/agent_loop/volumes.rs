@@ -61,8 +61,8 @@ impl AgentLoop {
         }
         self.volume_scans.due = None;
         self.volume_scans.is_running = true;
-        let desired = self.generation.plan().map(desired_volumes).unwrap_or_default();
-        let limits = self.generation.plan().map(|plan| VolumeLimit::all(&self.launcher.dirs, plan));
+        let desired = self.generation.node_config().map(desired_volumes).unwrap_or_default();
+        let limits = self.generation.node_config().map(|node_config| VolumeLimit::all(&self.launcher.dirs, node_config));
         self.volume_scans.limits.send_replace(limits.unwrap_or_default());
         let store = self.holds.store().clone();
         self.tasks.spawn(async move {
@@ -72,7 +72,7 @@ impl AgentLoop {
     }
 
     pub(super) fn on_volumes_scanned(&mut self, scan: io::Result<Scan>) {
-        let is_planned = self.generation.plan().is_some_and(|plan| !desired_volumes(plan).is_empty());
+        let is_planned = self.generation.node_config().is_some_and(|node_config| !desired_volumes(node_config).is_empty());
         if is_planned || !scan.as_ref().is_ok_and(|scan| scan.volumes.is_empty()) {
             let due = self.now() + SCAN_INTERVAL;
             self.volume_scans.due.get_or_insert(due);
@@ -85,13 +85,13 @@ impl AgentLoop {
     /// Returns the report of the volumes; `None` if the disk cannot be read.
     pub(super) fn inventory(&self) -> Option<VolumeInventory> {
         let scan = self.volume_scans.last.as_ref().ok()?;
-        Some(VolumeInventory::new(scan.volumes.clone(), self.generation.plan()))
+        Some(VolumeInventory::new(scan.volumes.clone(), self.generation.node_config()))
     }
 
     /// Determines which replicas must be held stopped.
     pub(super) fn hold_replicas(&mut self) {
         let mut held = self.holds.reasons();
-        for send in self.generation.plan().into_iter().flat_map(|plan| plan.sends.values()) {
+        for send in self.generation.node_config().into_iter().flat_map(|node_config| node_config.sends.values()) {
             held.insert(send.replica.clone(), format!("waiting for its volumes to be copied to {}", send.to));
         }
         for (id, key) in &self.volume_scans.oversized.stopped {
@@ -105,13 +105,13 @@ impl AgentLoop {
 
     /// Publishes the local volumes to the transfer tasks, including whether their replicas have exited.
     pub(super) fn publish_volumes(&self) {
-        let Some(plan) = self.generation.plan() else { return self.holds.set_volumes(NodeVolumes::default()) };
-        let sends = plan
+        let Some(node_config) = self.generation.node_config() else { return self.holds.set_volumes(NodeVolumes::default()) };
+        let sends = node_config
             .sends
             .iter()
             .map(|(id, send)| (*id, SentVolume { send: send.clone(), is_quiesced: self.state.is_quiesced(&send.replica) }));
-        let is_service = |id: &ReplicaId| plan.unit(id).is_some_and(|planned| !planned.unit.once);
-        let with_volumes = plan.replicas.iter().filter(|(id, replica)| !replica.volumes.is_empty() && is_service(id));
+        let is_service = |id: &ReplicaId| node_config.unit(id).is_some_and(|planned| !planned.unit.once);
+        let with_volumes = node_config.replicas.iter().filter(|(id, replica)| !replica.volumes.is_empty() && is_service(id));
         let replicas = with_volumes.map(|(id, replica)| {
             (id.clone(), ReplicaVolumes { ids: replica.volume_ids(), is_quiesced: self.state.is_quiesced(id) })
         });
@@ -120,12 +120,12 @@ impl AgentLoop {
 
     /// Returns the replicas that cannot start on their volumes yet, each with the reason.
     pub(super) fn waiting_for_volumes(&self) -> BTreeMap<ReplicaId, String> {
-        let Some(plan) = self.generation.plan() else { return BTreeMap::new() };
+        let Some(node_config) = self.generation.node_config() else { return BTreeMap::new() };
         let wait = |(id, replica): (&ReplicaId, &PlannedReplica)| {
-            let mut keys = plan.unit(id).into_iter().flat_map(|planned| planned.unit.local_volumes());
+            let mut keys = node_config.unit(id).into_iter().flat_map(|planned| planned.unit.local_volumes());
             Some((id.clone(), keys.find_map(|key| self.volume_wait(id, key, replica.volumes.get(key)))?))
         };
-        plan.replicas.iter().filter_map(wait).collect()
+        node_config.replicas.iter().filter_map(wait).collect()
     }
 
     fn volume_wait(&self, id: &ReplicaId, key: &Name, planned: Option<&PlannedVolume>) -> Option<String> {
@@ -163,11 +163,11 @@ impl AgentLoop {
     }
 }
 
-fn desired_volumes(plan: &NodeConfig) -> Vec<DesiredVolume> {
+fn desired_volumes(node_config: &NodeConfig) -> Vec<DesiredVolume> {
     let mut desired = Vec::new();
-    for (id, replica) in &plan.replicas {
+    for (id, replica) in &node_config.replicas {
         for (key, planned) in &replica.volumes {
-            let owner = VolumeOwner::of(id, plan.unit(id).is_some_and(|planned| planned.unit.once));
+            let owner = VolumeOwner::of(id, node_config.unit(id).is_some_and(|planned| planned.unit.once));
             desired.push(DesiredVolume { planned: planned.clone(), owner, key: key.clone() });
         }
     }

@@ -32,9 +32,9 @@ pub(crate) struct Released {
     pub(crate) packages: bool,
 }
 
-/// Returns the closures that `plan` needs.
-pub(crate) fn planned_closures(plan: &NodeConfig) -> BTreeSet<StorePath> {
-    plan.units.values().flat_map(|planned| planned.unit.run.paths_on(&plan.system)).cloned().collect()
+/// Returns the closures that `node_config` needs.
+pub(crate) fn planned_closures(node_config: &NodeConfig) -> BTreeSet<StorePath> {
+    node_config.units.values().flat_map(|planned| planned.unit.run.paths_on(&node_config.system)).cloned().collect()
 }
 
 impl Closures {

@@ -49,8 +49,8 @@ impl<'a> NodeTarget<'a> {
         match self {
             Self::Unknown => ReplicaTarget::Unknown,
             Self::Stopped => ReplicaTarget::Stopped,
-            Self::Plan(plan) => match (plan.replicas.get(id), plan.unit(id)) {
-                (Some(replica), Some(planned)) => ReplicaTarget::Run(plan, replica, &planned.unit),
+            Self::Plan(node_config) => match (node_config.replicas.get(id), node_config.unit(id)) {
+                (Some(replica), Some(planned)) => ReplicaTarget::Run(node_config, replica, &planned.unit),
                 _ => ReplicaTarget::Gone,
             },
         }
@@ -61,8 +61,8 @@ impl<'a> NodeTarget<'a> {
 ///
 /// It records its decisions in `state`, so it does not return the same action twice.
 pub(crate) fn decide(desired: NodeTarget<'_>, state: &mut NodeState, now: Moment) -> (Vec<Action>, Option<Moment>) {
-    if let NodeTarget::Plan(plan) = desired {
-        for id in plan.replicas.keys().filter(|id| plan.unit(id).is_some()) {
+    if let NodeTarget::Plan(node_config) = desired {
+        for id in node_config.replicas.keys().filter(|id| node_config.unit(id).is_some()) {
             if !state.replicas.contains_key(id) {
                 state.replicas.insert(id.clone(), Replica::new(now));
             }
@@ -113,7 +113,7 @@ fn step(
         ReplicaTarget::Run(_, _, unit) if unit.once && has_begun => false,
         // The old process keeps running as long as its successor cannot be started.
         ReplicaTarget::Run(..) if waits && !replica.is_down() => false,
-        ReplicaTarget::Run(plan, desired, _) => replica.incarnation.as_ref().is_none_or(|own| !own.is_of(plan, desired)),
+        ReplicaTarget::Run(node_config, desired, _) => replica.incarnation.as_ref().is_none_or(|own| !own.is_of(node_config, desired)),
         ReplicaTarget::Unknown => false,
         ReplicaTarget::Stopped | ReplicaTarget::Held | ReplicaTarget::Gone => true,
     };
@@ -162,19 +162,19 @@ fn step(
             replica.cancel_drain();
             due.map(|(kind, health)| Action::Probe { id: id.clone(), kind, health: health.clone() })
         }
-        (Phase::Down { .. }, ReplicaTarget::Run(plan, desired, unit)) if unit.once && has_begun => {
-            replica.fail_unknown_job(Incarnation::of(plan, desired));
+        (Phase::Down { .. }, ReplicaTarget::Run(node_config, desired, unit)) if unit.once && has_begun => {
+            replica.fail_unknown_job(Incarnation::of(node_config, desired));
             None
         }
-        (Phase::Down { .. }, ReplicaTarget::Run(plan, desired, _)) if waits => {
-            replica.waiting_for = Some(Incarnation::of(plan, desired));
+        (Phase::Down { .. }, ReplicaTarget::Run(node_config, desired, _)) if waits => {
+            replica.waiting_for = Some(Incarnation::of(node_config, desired));
             None
         }
-        (Phase::Down { due, .. }, ReplicaTarget::Run(plan, desired, unit)) => {
+        (Phase::Down { due, .. }, ReplicaTarget::Run(node_config, desired, unit)) => {
             if (!other && due.is_none_or(|due| due > now)) || (unit.is_singleton() && fence <= now) {
                 return None;
             }
-            let incarnation = Incarnation::of(plan, desired);
+            let incarnation = Incarnation::of(node_config, desired);
             replica.start(incarnation.clone(), unit);
             Some(Action::Start { id: id.clone(), incarnation })
         }

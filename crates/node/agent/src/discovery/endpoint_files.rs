@@ -22,20 +22,20 @@ pub(crate) struct EndpointFiles {
     mesh: Arc<MeshTargets>,
 }
 
-/// Returns the files with endpoints that replicas of `plan` need, each with its service.
-pub(crate) fn used_services(dirs: &DataDir, plan: &NodeConfig) -> BTreeMap<PathBuf, ServiceName> {
+/// Returns the files with endpoints that replicas of `node_config` need, each with its service.
+pub(crate) fn used_services(dirs: &DataDir, node_config: &NodeConfig) -> BTreeMap<PathBuf, ServiceName> {
     let mut files = BTreeMap::new();
     let mut seen = BTreeSet::new();
-    for (id, replica) in &plan.replicas {
+    for (id, replica) in &node_config.replicas {
         if !seen.insert((&id.service, replica.revision)) {
             continue;
         }
-        for used in plan.unit(id).into_iter().flat_map(|planned| planned.unit.peers()) {
+        for used in node_config.unit(id).into_iter().flat_map(|planned| planned.unit.peers()) {
             let service = replica.uses.get(&used).unwrap_or(used.literal()).clone();
             files.insert(dirs.endpoints_of(&id.service, &used), service);
         }
     }
-    for (name, planned) in &plan.gateways {
+    for (name, planned) in &node_config.gateways {
         for service in planned.gateway.services() {
             files.insert(dirs.endpoints_of(name, &service.clone().into()), service.clone());
         }

@@ -94,7 +94,7 @@ mod tests {
     fn the_last_twenty_are_kept() {
         let directory = tempfile::tempdir().unwrap();
         let directory = directory.path().join("generations");
-        let plan = NodeConfig {
+        let node_config = NodeConfig {
             schema: NODE_CONFIG_SCHEMA,
             cluster: "shop".parse().unwrap(),
             node: "n1".parse().unwrap(),
@@ -116,10 +116,10 @@ mod tests {
         };
         let mut past = GenerationHistory::open(directory.clone());
         for number in 1..=30 {
-            let mut plan = plan.clone();
+            let mut node_config = node_config.clone();
             let unit = unit(&format!("web-{number}"));
-            plan.units.insert(unit.unit.revision(), unit);
-            past.save(&Generation::new(GenerationNumber::new(number), plan));
+            node_config.units.insert(unit.unit.revision(), unit);
+            past.save(&Generation::new(GenerationNumber::new(number), node_config));
         }
         fs::write(directory.join("lost+found"), "").unwrap();
         assert_eq!(numbers(&directory), (11..=30).map(GenerationNumber::new).collect::<Vec<_>>());

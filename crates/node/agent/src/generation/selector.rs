@@ -39,7 +39,7 @@ impl GenerationSelector {
     }
 
     /// Returns the node config of the generation to apply, if there is one.
-    pub(crate) fn plan(&self) -> Option<&NodeConfig> {
+    pub(crate) fn node_config(&self) -> Option<&NodeConfig> {
         self.current().map(|generation| &generation.config)
     }
 

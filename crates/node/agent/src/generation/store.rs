@@ -104,22 +104,22 @@ impl GenerationStore {
     /// # Errors
     /// The generation must not be applied.
     fn is_newer(&self, offered: &Generation) -> Result<bool, RejectionReason> {
-        let plan = &offered.config;
-        if plan.schema != NODE_CONFIG_SCHEMA {
-            return Err(RejectionReason::UnknownSchema(plan.schema));
+        let node_config = &offered.config;
+        if node_config.schema != NODE_CONFIG_SCHEMA {
+            return Err(RejectionReason::UnknownSchema(node_config.schema));
         }
-        if plan.node != self.node {
-            return Err(RejectionReason::OtherNode { offered: plan.node.clone(), own: self.node.clone() });
+        if node_config.node != self.node {
+            return Err(RejectionReason::OtherNode { offered: node_config.node.clone(), own: self.node.clone() });
         }
-        if offered.hash != plan.hash() {
+        if offered.hash != node_config.hash() {
             return Err(RejectionReason::WrongHash);
         }
-        if let Some(id) = plan.replicas.keys().find(|id| plan.unit(id).is_none()) {
+        if let Some(id) = node_config.replicas.keys().find(|id| node_config.unit(id).is_none()) {
             return Err(RejectionReason::NoUnit(id.clone()));
         }
         let Some(own) = &self.newest else { return Ok(true) };
-        if plan.cluster != own.config.cluster {
-            let offered = plan.cluster.clone();
+        if node_config.cluster != own.config.cluster {
+            let offered = node_config.cluster.clone();
             let own = own.config.cluster.clone();
             return Err(RejectionReason::OtherCluster { offered, own });
         }
@@ -146,7 +146,7 @@ mod tests {
     }
 
     fn generation(number: u64, address: &str) -> Generation {
-        let plan = NodeConfig {
+        let node_config = NodeConfig {
             schema: NODE_CONFIG_SCHEMA,
             cluster: name("shop"),
             node: name("n1"),
@@ -166,7 +166,7 @@ mod tests {
             zone: None,
             receiver: None,
         };
-        Generation::new(GenerationNumber::new(number), plan)
+        Generation::new(GenerationNumber::new(number), node_config)
     }
 
     #[test]
@@ -230,13 +230,13 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let (mut store, _) = GenerationStore::open(directory.path().join("generation.json"), name("n1"));
         let changed = |change: &dyn Fn(&mut NodeConfig)| {
-            let mut plan = generation(9, "a").config;
-            change(&mut plan);
-            Generation::new(GenerationNumber::new(9), plan)
+            let mut node_config = generation(9, "a").config;
+            change(&mut node_config);
+            Generation::new(GenerationNumber::new(9), node_config)
         };
-        assert!(refused(store.offer(changed(&|plan| plan.node = name("n2"))).unwrap()).contains("for node n2"));
-        assert!(refused(store.offer(changed(&|plan| plan.schema = 99)).unwrap()).contains("it has schema 99"));
-        let unknown = changed(&|plan| {
+        assert!(refused(store.offer(changed(&|node_config| node_config.node = name("n2"))).unwrap()).contains("for node n2"));
+        assert!(refused(store.offer(changed(&|node_config| node_config.schema = 99)).unwrap()).contains("it has schema 99"));
+        let unknown = changed(&|node_config| {
             let replica = PlannedReplica {
                 revision: Revision::of("unknown"),
                 ports: BTreeMap::new(),
@@ -245,13 +245,13 @@ mod tests {
                 uses: BTreeMap::new(),
                 size: None,
             };
-            plan.replicas.insert("web/0".parse().unwrap(), replica);
+            node_config.replicas.insert("web/0".parse().unwrap(), replica);
         });
         assert!(refused(store.offer(unknown).unwrap()).contains("no unit for web/0"));
         let forged = Generation { config: generation(9, "b").config, ..generation(9, "a") };
         assert!(refused(store.offer(forged).unwrap()).contains("hash"));
         store.offer(generation(1, "a")).unwrap();
-        let moved = refused(store.offer(changed(&|plan| plan.cluster = name("other"))).unwrap());
+        let moved = refused(store.offer(changed(&|node_config| node_config.cluster = name("other"))).unwrap());
         assert!(moved.contains("give it an empty data directory"), "{moved}");
     }
 

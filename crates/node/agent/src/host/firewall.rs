@@ -76,11 +76,11 @@ impl PortSets {
 }
 
 impl NodePorts {
-    /// Collects the ports of `plan`. Those of `running` replicas that it no longer has are private.
-    pub(crate) fn of(plan: &NodeConfig, running: impl Iterator<Item = u16>) -> Self {
+    /// Collects the ports of `node_config`. Those of `running` replicas that it no longer has are private.
+    pub(crate) fn of(node_config: &NodeConfig, running: impl Iterator<Item = u16>) -> Self {
         let mut ports = Self::default();
-        for (id, replica) in &plan.replicas {
-            let Some(planned) = plan.unit(id) else { continue };
+        for (id, replica) in &node_config.replicas {
+            let Some(planned) = node_config.unit(id) else { continue };
             let protocols = planned.unit.port_protocols();
             for (name, port) in &replica.ports {
                 let sets = if planned.unit.public.contains(name) { &mut ports.public } else { &mut ports.private };

@@ -68,15 +68,15 @@ impl LogSinks {
     /// Starts, reconfigures and stops workers to match the node config. `is_used` is true for a sink that covers a running replica.
     pub(crate) fn update(
         &mut self,
-        plan: &NodeConfig,
+        node_config: &NodeConfig,
         secrets: &SecretStore,
         teams: &Teams,
         is_used: impl Fn(&LogSink) -> bool,
     ) {
         if !std::mem::replace(&mut self.has_plan, true) {
-            self.resume_others(plan);
+            self.resume_others(node_config);
         }
-        for (name, sink) in &plan.log_sinks {
+        for (name, sink) in &node_config.log_sinks {
             let secrets = secrets.values_for_sink(sink);
             let config = WorkerConfig { sink: sink.clone(), secrets, is_draining: false };
             match self.sinks.get(name) {
@@ -87,11 +87,11 @@ impl LogSinks {
             }
         }
         // The node config drops a sink once all of its replicas have left this node, but their remaining output must still be flushed.
-        let is_removed = |sink: &LogSink| plan.replicas.keys().any(|replica| sink.covers(&replica.service));
+        let is_removed = |sink: &LogSink| node_config.replicas.keys().any(|replica| sink.covers(&replica.service));
         let dirs = &self.dirs;
         let mut draining = BTreeMap::<Option<String>, usize>::new();
         self.sinks.retain(|name, running| {
-            if plan.log_sinks.contains_key(name) {
+            if node_config.log_sinks.contains_key(name) {
                 return true;
             }
             let config = running.config.borrow().clone();
@@ -110,8 +110,8 @@ impl LogSinks {
 
     /// Resumes draining the sinks of a previous agent that are no longer in the node config. Those with secrets cannot be resumed, because
     /// a node only gets the secrets of its current config.
-    fn resume_others(&mut self, plan: &NodeConfig) {
-        for (name, sink) in progress::others(&self.dirs, plan) {
+    fn resume_others(&mut self, node_config: &NodeConfig) {
+        for (name, sink) in progress::others(&self.dirs, node_config) {
             if sink.secret_names().is_empty() {
                 let config = WorkerConfig { sink, secrets: Ok(BTreeMap::new()), is_draining: false };
                 self.sinks.insert(name.clone(), self.start(&name, config));

@@ -105,13 +105,13 @@ pub(super) fn delete(dirs: &DataDir, sink: &ServiceName) {
     }
 }
 
-/// Returns the log sinks that a previous agent had and `plan` does not have.
-pub(super) fn others(dirs: &DataDir, plan: &NodeConfig) -> Vec<(ServiceName, LogSink)> {
+/// Returns the log sinks that a previous agent had and `node_config` does not have.
+pub(super) fn others(dirs: &DataDir, node_config: &NodeConfig) -> Vec<(ServiceName, LogSink)> {
     let mut others = Vec::new();
     for entry in fs::read_dir(dirs.log_sinks()).into_iter().flatten().flatten() {
         let name = entry.file_name();
         let name = name.to_str().and_then(|name| ServiceName::from_file_name(name.strip_suffix(".json")?).ok());
-        let Some(name) = name.filter(|name| !plan.log_sinks.contains_key(name)) else { continue };
+        let Some(name) = name.filter(|name| !node_config.log_sinks.contains_key(name)) else { continue };
         match record::read::<Checkpoint>(&entry.path()) {
             Ok(Some(progress)) => others.push((name, progress.sink)),
             _ => delete(dirs, &name),

@@ -43,11 +43,11 @@ pub(super) struct ReplicaInfo {
 
 impl MetricsState {
     /// Applies a new node config. Replicas that already run their desired revision in `state` do not count as starting.
-    pub(crate) fn sync(&mut self, plan: &NodeConfig, dirs: &DataDir, state: &NodeState) {
-        self.cluster = Some(plan.cluster.clone());
+    pub(crate) fn sync(&mut self, node_config: &NodeConfig, dirs: &DataDir, state: &NodeState) {
+        self.cluster = Some(node_config.cluster.clone());
         let mut before = std::mem::take(&mut self.replicas);
-        for (id, planned) in &plan.replicas {
-            let Some(unit) = plan.unit(id).map(|planned| &planned.unit) else { continue };
+        for (id, planned) in &node_config.replicas {
+            let Some(unit) = node_config.unit(id).map(|planned| &planned.unit) else { continue };
             let known = before.remove(id);
             let revision = planned.revision;
             if known.as_ref().is_none_or(|known| known.revision != revision) && !unit.once && !state.runs(id, &revision)
@@ -70,8 +70,8 @@ impl MetricsState {
             self.replicas.insert(id.clone(), facts);
         }
         self.starting
-            .retain(|id, (revision, _)| plan.replicas.get(id).is_some_and(|planned| planned.revision == *revision));
-        self.starts.retain(|id, _| plan.replicas.contains_key(id));
+            .retain(|id, (revision, _)| node_config.replicas.get(id).is_some_and(|planned| planned.revision == *revision));
+        self.starts.retain(|id, _| node_config.replicas.contains_key(id));
     }
 
     /// Records the replicas that have become healthy.

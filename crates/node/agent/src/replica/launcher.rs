@@ -63,22 +63,22 @@ pub(crate) struct Launcher {
 }
 
 impl Launcher {
-    /// Prepares a run of a replica of `plan` with its secrets and files.
+    /// Prepares a run of a replica of `node_config` with its secrets and files.
     pub(crate) fn prepare(
         &self,
-        plan: &NodeConfig,
+        node_config: &NodeConfig,
         id: &ReplicaId,
         incarnation: Incarnation,
         (secrets, files): (&SecretStore, &[RenderedFile]),
         parameters: RunParameters,
     ) -> Result<LaunchSpec, StartError> {
-        let (planned, unit) = planned(plan, id)?;
+        let (planned, unit) = planned(node_config, id)?;
         let sized = planned.size.map(|Size { cpu, memory }| Unit { cpu, memory, ..unit.clone() });
         let unit = sized.as_ref().unwrap_or(unit);
         let dirs = self.dirs.replica(id);
         let driver = self.drivers.of(unit)?;
         let paths = ReplicaPaths::of(&self.dirs, id, unit, &incarnation);
-        let variables = replica_variables(unit, &paths.context(plan, id, &planned.uses, &incarnation));
+        let variables = replica_variables(unit, &paths.context(node_config, id, &planned.uses, &incarnation));
         let mut variables = variables.map_err(StartError::permanent)?;
         if let Some(span) = parameters.span {
             variables.entry(TraceParent::VARIABLE.into()).or_insert_with(|| span.to_string());
@@ -88,12 +88,12 @@ impl Launcher {
         let account = driver.account(&self.drivers.host, account);
         let (access, directories) = self.open_directories(id, unit, &paths.volumes, account.as_ref())?;
         let launch = Launch {
-            cluster: &plan.cluster,
+            cluster: &node_config.cluster,
             id,
             run: parameters.run,
             incarnation: &incarnation,
             unit,
-            system: &plan.system,
+            system: &node_config.system,
             variables: &variables,
             account: account.as_ref(),
             dirs: &dirs,
@@ -103,13 +103,13 @@ impl Launcher {
         };
         let DriverSpec { mut program, sandbox } = driver.build_spec(&self.drivers.host, &launch)?;
         let exec_context = self.exec_context(&launch, &mut program)?;
-        if let Some((port, kind)) = first_port_in_use(claimed_address(plan, id), &incarnation.ports, &unit.ports) {
+        if let Some((port, kind)) = first_port_in_use(claimed_address(node_config, id), &incarnation.ports, &unit.ports) {
             let error = StartError::retryable(port_hijack::reclaim(&self.dirs, id, port, kind));
             return Err(StartError { used_port: Some(port), ..error });
         }
         let secret = secret_variables(&self.dirs, id, unit, &values).map_err(StartError::retryable)?;
         let units = self.units(&UnitReplica {
-            plan,
+            plan: node_config,
             id,
             incarnation: &incarnation,
             unit,
@@ -249,29 +249,29 @@ impl Launcher {
     /// it, because a rename does not affect the process.
     pub(crate) fn draft_files(
         &self,
-        plan: &NodeConfig,
+        node_config: &NodeConfig,
         id: &ReplicaId,
         started_as: &ReplicaId,
         incarnation: &Incarnation,
         secrets: &SecretStore,
     ) -> Result<FileDrafts, StartError> {
-        let (planned, unit) = planned(plan, id)?;
+        let (planned, unit) = planned(node_config, id)?;
         let paths = ReplicaPaths::of(&self.dirs, started_as, unit, incarnation);
         let none = BTreeMap::new();
         let is_renamed = started_as != id;
         let uses = if is_renamed { &none } else { &planned.uses };
         let values = secrets.values_for(unit).map_err(StartError::retryable)?;
         let data = FileData { secrets: &values, endpoints: files::endpoints(&self.dirs, &id.service, unit) };
-        let mut drafts = files::draft(unit, &paths.context(plan, started_as, uses, incarnation), &paths.files, &data)?;
+        let mut drafts = files::draft(unit, &paths.context(node_config, started_as, uses, incarnation), &paths.files, &data)?;
         if id.service.namespace().is_some() && files::contain_secrets(unit) {
             // All tenants share /run, which has a tenth of the node's memory.
             drafts.limit_size(Bytes::new(unit.memory.get() / 16));
         }
         if matches!(unit.run, Run::Gateway {}) {
-            let gateway = plan.gateways.get_key_value(&id.service);
+            let gateway = node_config.gateways.get_key_value(&id.service);
             let gateway = gateway.ok_or_else(|| StartError::retryable("the gateway's routes are no longer in the node config"))?;
             let values = secrets.values_for_gateway(gateway.1).map_err(StartError::retryable)?;
-            drafts.add(files::proxy_config(gateway, &values, plan.zone.clone(), &self.drivers.host, &paths.files)?);
+            drafts.add(files::proxy_config(gateway, &values, node_config.zone.clone(), &self.drivers.host, &paths.files)?);
         }
         Ok(drafts)
     }
@@ -310,19 +310,19 @@ impl Launcher {
 }
 
 /// Returns the address at which a replica's ports must be free. The firewall of the mesh closes them on all of the machine's.
-fn claimed_address<'a>(plan: &'a NodeConfig, id: &ReplicaId) -> &'a str {
-    let is_member = plan.mesh.as_ref().is_some_and(|mesh| mesh.members.contains_key(&id.service));
-    match plan.address.parse::<IpAddr>() {
-        Ok(address) if !is_member || address.is_loopback() => &plan.address,
+fn claimed_address<'a>(node_config: &'a NodeConfig, id: &ReplicaId) -> &'a str {
+    let is_member = node_config.mesh.as_ref().is_some_and(|mesh| mesh.members.contains_key(&id.service));
+    match node_config.address.parse::<IpAddr>() {
+        Ok(address) if !is_member || address.is_loopback() => &node_config.address,
         Ok(IpAddr::V6(_)) => "::",
         _ if is_member => "0.0.0.0",
-        _ => &plan.address,
+        _ => &node_config.address,
     }
 }
 
-/// Returns the settings and the unit of a replica of `plan`.
-fn planned<'a>(plan: &'a NodeConfig, id: &ReplicaId) -> Result<(&'a PlannedReplica, &'a Unit), StartError> {
-    let planned = plan.replicas.get(id).zip(plan.unit(id));
+/// Returns the settings and the unit of a replica of `node_config`.
+fn planned<'a>(node_config: &'a NodeConfig, id: &ReplicaId) -> Result<(&'a PlannedReplica, &'a Unit), StartError> {
+    let planned = node_config.replicas.get(id).zip(node_config.unit(id));
     let (replica, unit) = planned.ok_or_else(|| StartError::permanent("the node config has no unit for the replica"))?;
     Ok((replica, &unit.unit))
 }

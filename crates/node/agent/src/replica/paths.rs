@@ -53,7 +53,7 @@ impl ReplicaPaths {
     /// Returns the context for the replica's variables and templates, as seen from inside the replica.
     pub(super) fn context<'a>(
         &'a self,
-        plan: &'a NodeConfig,
+        node_config: &'a NodeConfig,
         id: &'a ReplicaId,
         uses: &'a BTreeMap<ServiceRef, ServiceName>,
         incarnation: &'a Incarnation,
@@ -61,11 +61,11 @@ impl ReplicaPaths {
         let seen =
             |on_node: &'a Path, inside| if self.is_sandboxed { inside } else { on_node.to_str().unwrap_or_default() };
         ReplicaContext {
-            cluster: &plan.cluster,
+            cluster: &node_config.cluster,
             service: &id.service,
             uses,
             index: id.index,
-            node: &plan.node,
+            node: &node_config.node,
             // The node's address does not exist in a separate network namespace.
             address: if self.inner_ports.is_some() { "0.0.0.0" } else { &incarnation.address },
             revision: &incarnation.revision,

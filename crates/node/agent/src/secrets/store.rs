@@ -11,11 +11,11 @@ pub(crate) struct SecretStore {
 }
 
 impl SecretStore {
-    /// Forgets the secrets that `plan` does not name. Returns the versions that are missing.
-    pub(crate) fn retain_planned(&mut self, plan: &NodeConfig) -> BTreeSet<SecretVersion> {
-        let of_units = plan.units.values().map(|planned| &planned.unit.secrets);
-        let of_sinks = plan.log_sinks.values().map(|sink| &sink.secrets);
-        let of_gateways = plan.gateways.values().map(|planned| &planned.secrets);
+    /// Forgets the secrets that `node_config` does not name. Returns the versions that are missing.
+    pub(crate) fn retain_planned(&mut self, node_config: &NodeConfig) -> BTreeSet<SecretVersion> {
+        let of_units = node_config.units.values().map(|planned| &planned.unit.secrets);
+        let of_sinks = node_config.log_sinks.values().map(|sink| &sink.secrets);
+        let of_gateways = node_config.gateways.values().map(|planned| &planned.secrets);
         let named: BTreeSet<SecretVersion> =
             of_units.chain(of_sinks).chain(of_gateways).flat_map(|secrets| secrets.values().copied()).collect();
         self.values.retain(|number, _| named.contains(number));
@@ -97,7 +97,7 @@ mod tests {
         });
         assert_eq!(store.values_for(&unit).unwrap()[&name("db")].reveal(), b"hunter2");
         assert!(!format!("{store:?}").contains("hunter2"));
-        let plan = NodeConfig {
+        let node_config = NodeConfig {
             schema: 1,
             cluster: name("c"),
             node: name("n"),
@@ -117,7 +117,7 @@ mod tests {
             zone: None,
             receiver: None,
         };
-        assert!(store.retain_planned(&plan).is_empty());
+        assert!(store.retain_planned(&node_config).is_empty());
         assert!(store.values_for(&unit).is_err());
     }
 }

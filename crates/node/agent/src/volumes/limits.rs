@@ -42,10 +42,10 @@ pub(crate) struct Oversized {
 
 impl VolumeLimit {
     /// Returns the limits of a node config. The volume of a virtual machine is a disk image, which cannot outgrow its size.
-    pub(crate) fn all(dirs: &DataDir, plan: &NodeConfig) -> Vec<Self> {
+    pub(crate) fn all(dirs: &DataDir, node_config: &NodeConfig) -> Vec<Self> {
         let mut limits = Vec::new();
-        for (id, replica) in &plan.replicas {
-            let Some(planned) = plan.unit(id).filter(|planned| planned.unit.run.vm().is_none()) else { continue };
+        for (id, replica) in &node_config.replicas {
+            let Some(planned) = node_config.unit(id).filter(|planned| planned.unit.run.vm().is_none()) else { continue };
             for (key, volume) in &replica.volumes {
                 let Some(size) = planned.unit.volumes.get(key).and_then(|declared| declared.size) else { continue };
                 limits.push(Self {

@@ -53,7 +53,7 @@ impl FakeServer {
             StatusCode::NOT_FOUND
         };
         let router = axum::Router::new()
-            .route("/v1/nodes/n1/config", get(plan))
+            .route("/v1/nodes/n1/config", get(node_config))
             .route("/v1/nodes/n1/heartbeat", post(beat))
             .route("/v1/nodes/n1/alive", post(alive))
             .route("/v1/nodes/n1/alive/stream", post(refuse_stream))
@@ -114,7 +114,7 @@ type Shared = (
     watch::Sender<Millis>,
 );
 
-async fn plan(State((generation, ..)): State<Shared>, Query(Wait { after, wait }): Query<Wait>) -> Response {
+async fn node_config(State((generation, ..)): State<Shared>, Query(Wait { after, wait }): Query<Wait>) -> Response {
     let mut watch = generation.subscribe();
     let newer = watch.wait_for(|now| now.as_ref().is_some_and(|now| after.is_none_or(|after| now.number != after)));
     let _ = tokio::time::timeout(Duration::from_millis(wait.unwrap_or(0)), newer).await;

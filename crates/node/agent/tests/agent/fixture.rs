@@ -143,9 +143,9 @@ impl Fixture {
         self.data().join("volumes").join(planned_volume(replica, &name("data")).id.to_string())
     }
 
-    /// Puts the volumes of `plan` on the disk, as an earlier generation would have.
-    fn create_volumes(&self, plan: &NodeConfig) {
-        for (replica, planned) in &plan.replicas {
+    /// Puts the volumes of `node_config` on the disk, as an earlier generation would have.
+    fn create_volumes(&self, node_config: &NodeConfig) {
+        for (replica, planned) in &node_config.replicas {
             for (key, PlannedVolume { id, epoch, .. }) in &planned.volumes {
                 let directory = self.data().join("volumes").join(id.to_string());
                 if !directory.exists() {
@@ -191,7 +191,7 @@ fn planned_volume(replica: &str, key: &Name) -> PlannedVolume {
 }
 
 pub(crate) fn generation(number: u64, replicas: &[DesiredReplica<'_>]) -> Generation {
-    let mut plan = NodeConfig {
+    let mut node_config = NodeConfig {
         schema: NODE_CONFIG_SCHEMA,
         cluster: name("test"),
         node: name("n1"),
@@ -215,12 +215,12 @@ pub(crate) fn generation(number: u64, replicas: &[DesiredReplica<'_>]) -> Genera
         let volumes = unit.local_volumes().map(|key| (key.clone(), planned_volume(id, key))).collect();
         let id: ReplicaId = id.parse().unwrap();
         let revision = unit.revision();
-        plan.units.insert(revision, PlannedUnit { service: id.service.clone(), unit: (*unit).clone().into() });
+        node_config.units.insert(revision, PlannedUnit { service: id.service.clone(), unit: (*unit).clone().into() });
         let ports = ports.iter().map(|(port, number)| (name(port), *number)).collect();
-        plan.replicas
+        node_config.replicas
             .insert(id, PlannedReplica { revision, ports, volumes, restart: 0, uses: BTreeMap::new(), size: None });
     }
-    Generation::new(GenerationNumber::new(number), plan)
+    Generation::new(GenerationNumber::new(number), node_config)
 }
 
 /// Returns the token of the cluster in these tests.

@@ -40,7 +40,7 @@ async fn a_job_exits_and_is_reported() {
     assert_eq!((good.exit.unwrap().code, bad.exit.unwrap().code), (Some(0), Some(3)));
     assert_eq!(bad.message.as_deref(), Some("exited with status 3"));
     tokio::time::sleep(std::time::Duration::from_millis(700)).await;
-    assert_eq!(lines(&starts), 2, "neither is started anew");
+    assert_eq!(lines(&starts), 2, "neither is restarted");
 }
 
 async fn a_restarted_agent_reports_a_missed_exit() {

@@ -119,5 +119,5 @@ async fn the_failure_count_survives_an_agent_restart() {
         report.message.as_ref().is_some_and(|message| message.contains("restart limit reached"))
     };
     let report = fixture.report("web/0", last).await;
-    assert!(report.restarts <= 5, "it began to count anew: {report:?}");
+    assert!(report.restarts <= 5, "the failure count was reset: {report:?}");
 }

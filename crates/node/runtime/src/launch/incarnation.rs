@@ -27,21 +27,21 @@ fn is_zero(number: &u64) -> bool {
 
 impl Incarnation {
     /// Returns the desired incarnation of `replica`.
-    pub fn of(plan: &NodeConfig, replica: &PlannedReplica) -> Self {
+    pub fn of(node_config: &NodeConfig, replica: &PlannedReplica) -> Self {
         Self {
             revision: replica.revision,
             ports: replica.ports.clone(),
-            address: plan.address.clone(),
+            address: node_config.address.clone(),
             volumes: replica.volume_ids(),
             restart: replica.restart,
         }
     }
 
     /// True if this is still the replica's desired incarnation.
-    pub fn is_of(&self, plan: &NodeConfig, replica: &PlannedReplica) -> bool {
+    pub fn is_of(&self, node_config: &NodeConfig, replica: &PlannedReplica) -> bool {
         self.revision == replica.revision
             && self.ports == replica.ports
-            && self.address == plan.address
+            && self.address == node_config.address
             && self.volumes == replica.volume_ids()
             && self.restart == replica.restart
     }

@@ -9,7 +9,7 @@ fn hold(world: &mut World, is_held: bool) {
 
 #[test]
 fn a_held_replica_stops_and_restarts_when_released() {
-    let mut world = World::new(plan(&[("web/0", &unit(1, None))]));
+    let mut world = World::new(node_config(&[("web/0", &unit(1, None))]));
     let id = "web/0".parse().unwrap();
     assert_eq!(world.act(), ["start web/0"]);
     world.on_event("web/0", started());
@@ -27,9 +27,9 @@ fn a_held_replica_stops_and_restarts_when_released() {
 
 #[test]
 fn an_unassigned_held_replica_is_removed() {
-    let mut world = World::new(plan(&[("web/0", &unit(1, None))]));
+    let mut world = World::new(node_config(&[("web/0", &unit(1, None))]));
     hold(&mut world, true);
     assert!(world.act().is_empty(), "it does not start");
-    world.plan = Some(plan(&[]));
+    world.plan = Some(node_config(&[]));
     assert_eq!(world.act(), ["remove web/0"]);
 }

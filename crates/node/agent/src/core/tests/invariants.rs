@@ -43,7 +43,7 @@ const IDS: [&str; 3] = ["web/0", "web/1", "web/2"];
 fn versions(versions: [u32; 3]) -> NodeConfig {
     let units = versions.map(|version| unit(version, (version == 2).then(health)));
     let desired = IDS.iter().zip(&units).zip(versions).filter(|(_, version)| *version > 0);
-    plan(&desired.map(|((id, unit), _)| (*id, unit)).collect::<Vec<_>>())
+    node_config(&desired.map(|((id, unit), _)| (*id, unit)).collect::<Vec<_>>())
 }
 
 impl RealProcesses {
@@ -136,7 +136,7 @@ proptest! {
             }
             world.now += Duration::from_secs(40);
         }
-        let desired: BTreeSet<String> = world.plan.iter().flat_map(|plan| plan.replicas.keys()).map(ToString::to_string).collect();
+        let desired: BTreeSet<String> = world.plan.iter().flat_map(|node_config| node_config.replicas.keys()).map(ToString::to_string).collect();
         prop_assert_eq!(&truth.running, &desired);
         let report = world.state.report(world.now);
         prop_assert_eq!(report.len(), desired.len());

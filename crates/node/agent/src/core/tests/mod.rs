@@ -37,8 +37,8 @@ fn health() -> Health {
     }
 }
 
-fn plan(replicas: &[(&str, &Unit)]) -> NodeConfig {
-    let mut plan = NodeConfig {
+fn node_config(replicas: &[(&str, &Unit)]) -> NodeConfig {
+    let mut node_config = NodeConfig {
         schema: NODE_CONFIG_SCHEMA,
         cluster: name("test"),
         node: name("n1"),
@@ -61,8 +61,8 @@ fn plan(replicas: &[(&str, &Unit)]) -> NodeConfig {
     for (id, unit) in replicas {
         let id: ReplicaId = id.parse().unwrap();
         let revision = unit.revision();
-        plan.units.insert(revision, PlannedUnit { service: id.service.clone(), unit: (*unit).clone().into() });
-        plan.replicas.insert(
+        node_config.units.insert(revision, PlannedUnit { service: id.service.clone(), unit: (*unit).clone().into() });
+        node_config.replicas.insert(
             id,
             PlannedReplica {
                 revision,
@@ -74,7 +74,7 @@ fn plan(replicas: &[(&str, &Unit)]) -> NodeConfig {
             },
         );
     }
-    plan
+    node_config
 }
 
 /// A node with virtual time.
@@ -86,14 +86,14 @@ struct World {
 }
 
 impl World {
-    fn new(plan: NodeConfig) -> Self {
-        Self { state: NodeState::new(Timings::default()), plan: Some(plan), stopped: false, now: Duration::ZERO }
+    fn new(node_config: NodeConfig) -> Self {
+        Self { state: NodeState::new(Timings::default()), plan: Some(node_config), stopped: false, now: Duration::ZERO }
     }
 
     fn decide(&mut self) -> (Vec<Action>, Option<Moment>) {
         let desired = match &self.plan {
             _ if self.stopped => NodeTarget::Stopped,
-            Some(plan) => NodeTarget::Plan(plan),
+            Some(node_config) => NodeTarget::Plan(node_config),
             None => NodeTarget::Unknown,
         };
         decide(desired, &mut self.state, self.now)
@@ -186,7 +186,7 @@ fn incarnation(unit: &Unit) -> Incarnation {
 
 #[test]
 fn only_consecutive_passing_checks_take_the_fast_path() {
-    let mut world = World::new(plan(&[("web/0", &unit(1, Some(health())))]));
+    let mut world = World::new(node_config(&[("web/0", &unit(1, Some(health())))]));
     let id = "web/0".parse().unwrap();
     let record_repeat_pass = |world: &mut World| {
         world.state.record_repeat_pass(&id, CheckKind::Readiness, &health(), world.now).map(|next| next.as_millis())
@@ -208,9 +208,9 @@ fn an_adopted_run_keeps_its_volumes() {
     let unit = unit(1, None);
     let text = format!(r#"{{"revision":"{}","ports":{{}},"address":"10.0.0.1"}}"#, unit.revision());
     let earlier: Incarnation = serde_json::from_str(&text).unwrap();
-    let mut plan = plan(&[("db/0", &unit)]);
-    assert!(earlier.is_of(&plan, &plan.replicas[&"db/0".parse::<ReplicaId>().unwrap()]));
+    let mut node_config = node_config(&[("db/0", &unit)]);
+    assert!(earlier.is_of(&node_config, &node_config.replicas[&"db/0".parse::<ReplicaId>().unwrap()]));
     let volume = PlannedVolume { id: VolumeId::derive(&0), epoch: Epoch::FIRST, preparation: None };
-    plan.replicas.values_mut().for_each(|replica| replica.volumes = [(name("data"), volume.clone())].into());
-    assert!(!earlier.is_of(&plan, &plan.replicas[&"db/0".parse::<ReplicaId>().unwrap()]), "those are another one's");
+    node_config.replicas.values_mut().for_each(|replica| replica.volumes = [(name("data"), volume.clone())].into());
+    assert!(!earlier.is_of(&node_config, &node_config.replicas[&"db/0".parse::<ReplicaId>().unwrap()]), "those are another one's");
 }

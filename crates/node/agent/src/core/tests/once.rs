@@ -11,7 +11,7 @@ fn ends_with(code: Option<i32>) -> Event {
 }
 
 fn running() -> World {
-    let mut world = World::new(plan(&[("job/3", &once())]));
+    let mut world = World::new(node_config(&[("job/3", &once())]));
     assert_eq!(world.act(), ["start job/3"]);
     world.on_event("job/3", Event::Started { pid: Some(7) });
     world
@@ -35,14 +35,14 @@ fn a_finished_job_keeps_its_result() {
         let mut world = running();
         world.on_event("job/3", ends_with(code));
         assert_eq!(settled(&mut world), (state, Some(Exit { code, took: Millis::new(7) })));
-        world.plan = Some(plan(&[]));
+        world.plan = Some(node_config(&[]));
         assert_eq!(world.act(), ["remove job/3"]);
     }
 }
 
 #[test]
 fn a_job_that_cannot_start_has_failed() {
-    let mut world = World::new(plan(&[("job/3", &once())]));
+    let mut world = World::new(node_config(&[("job/3", &once())]));
     assert_eq!(world.act(), ["start job/3"]);
     world.on_event("job/3", Event::NotStarted { message: "no such file".into(), retry: true });
     assert_eq!(settled(&mut world).0, ReplicaState::Failed);
@@ -59,7 +59,7 @@ fn is_not_replaced_for_another_address() {
 
 #[test]
 fn a_job_found_exited_is_reported_and_not_restarted() {
-    let mut world = World::new(plan(&[("job/3", &once()), ("job/4", &once())]));
+    let mut world = World::new(node_config(&[("job/3", &once()), ("job/4", &once())]));
     let exit = Exit { code: Some(0), took: Millis::new(7) };
     let incarnation = incarnation(&once());
     let found = InitialState::Ended {

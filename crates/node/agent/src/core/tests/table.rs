@@ -4,7 +4,7 @@ const NOTHING: [&str; 0] = [];
 
 /// Returns a node on which `web/0` has started at time 0.
 pub(super) fn up(unit: &Unit) -> World {
-    let mut world = World::new(plan(&[("web/0", unit)]));
+    let mut world = World::new(node_config(&[("web/0", unit)]));
     assert_eq!(world.act(), ["start web/0"]);
     world.on_event("web/0", started());
     world
@@ -47,14 +47,14 @@ fn a_replica_at_its_restart_limit_stays_down_until_its_spec_changes() {
     assert_eq!((world.act(), world.due()), (vec![], None));
     let why = "exited with status 1; restart limit reached after 3 consecutive failures";
     assert_eq!(world.report(), format!("failed 3: {why}"));
-    world.plan = Some(plan(&[("web/0", &Unit { restart: policy, ..unit(2, None) })]));
+    world.plan = Some(node_config(&[("web/0", &Unit { restart: policy, ..unit(2, None) })]));
     assert_eq!(world.act(), ["start web/0"]);
 }
 
 #[test]
 fn disabled_restarts_survive_an_agent_restart() {
     let once = Unit { restart: RestartPolicy::NEVER, ..unit(1, None) };
-    let mut world = World::new(plan(&[("web/0", &once)]));
+    let mut world = World::new(node_config(&[("web/0", &once)]));
     let incarnation = incarnation(&once);
     let exit = Exit { code: Some(0), took: Millis::default() };
     let how = "exited with status 0, while the agent was down".into();
@@ -124,7 +124,7 @@ fn a_late_result_does_not_shift_the_interval() {
 #[test]
 fn an_unassigned_replica_is_stopped_killed_and_removed() {
     let mut world = up(&unit(1, None));
-    world.plan = Some(plan(&[]));
+    world.plan = Some(node_config(&[]));
     assert_eq!(world.act(), ["stop web/0"]);
     assert_eq!((world.report().as_str(), world.due()), ("stopping 0", Some(2_000)));
     assert_eq!(world.at(2_000), ["kill web/0"]);
@@ -139,14 +139,14 @@ fn a_change_during_shutdown_waits_for_the_exit() {
     let old = unit(1, None);
     let new = unit(2, None);
     let mut world = up(&old);
-    world.plan = Some(plan(&[]));
+    world.plan = Some(node_config(&[]));
     assert_eq!(world.act(), ["stop web/0"]);
-    world.plan = Some(plan(&[("web/0", &new)]));
+    world.plan = Some(node_config(&[("web/0", &new)]));
     assert_eq!(world.act(), NOTHING);
     world.on_event("web/0", ended("killed by SIGTERM"));
     assert_eq!(world.act(), ["start web/0"]);
     assert_eq!(world.report(), "starting 0");
-    world.plan = Some(plan(&[("web/0", &old)]));
+    world.plan = Some(node_config(&[("web/0", &old)]));
     assert_eq!(world.act(), ["stop web/0"], "it need not start first");
     assert_eq!(world.report(), "stopping 0");
     world.on_event("web/0", started());
@@ -157,16 +157,16 @@ fn a_change_during_shutdown_waits_for_the_exit() {
 fn cancelling_a_start_is_retried_until_it_succeeds() {
     let old = unit(1, None);
     let new = unit(2, None);
-    let mut world = World::new(plan(&[("web/0", &old)]));
+    let mut world = World::new(node_config(&[("web/0", &old)]));
     assert_eq!(world.act(), ["start web/0"]);
-    world.plan = Some(plan(&[("web/0", &new)]));
+    world.plan = Some(node_config(&[("web/0", &new)]));
     assert_eq!(world.act(), ["stop web/0"]);
     assert_eq!(world.at(5_000), ["stop web/0"], "that may have been lost");
-    world.plan = Some(plan(&[("web/0", &old)]));
+    world.plan = Some(node_config(&[("web/0", &old)]));
     assert_eq!(world.at(10_000), ["stop web/0"], "too late");
     world.on_event("web/0", Event::NotStarted { message: "it was stopped".into(), retry: true });
     assert_eq!(world.act(), ["start web/0"], "no failure of its own");
-    world.plan = Some(plan(&[]));
+    world.plan = Some(node_config(&[]));
     assert_eq!(world.act(), ["stop web/0"]);
     world.on_event("web/0", Event::NotStarted { message: "it was stopped".into(), retry: false });
     assert_eq!(world.act(), ["remove web/0"]);
@@ -175,7 +175,7 @@ fn cancelling_a_start_is_retried_until_it_succeeds() {
 #[test]
 fn an_adopted_start_is_awaited() {
     let unit = unit(1, None);
-    let mut world = World::new(plan(&[("web/0", &unit)]));
+    let mut world = World::new(node_config(&[("web/0", &unit)]));
     let incarnation = incarnation(&unit);
     let grace = unit.stop_grace;
     let drain = super::super::drain(&unit);
@@ -198,21 +198,21 @@ fn another_address_is_another_incarnation() {
 
 #[test]
 fn only_retryable_start_errors_are_retried() {
-    let mut world = World::new(plan(&[("web/0", &unit(1, None))]));
+    let mut world = World::new(node_config(&[("web/0", &unit(1, None))]));
     world.act();
     world.on_event("web/0", Event::NotStarted { message: "executable not found".into(), retry: true });
     assert_eq!((world.report().as_str(), world.due()), ("failed 0: executable not found", Some(100)));
     assert_eq!(world.at(100), ["start web/0"]);
     world.on_event("web/0", Event::NotStarted { message: "no such driver".into(), retry: false });
     assert_eq!((world.report().as_str(), world.due()), ("failed 0: no such driver", None));
-    world.plan = Some(plan(&[("web/0", &unit(2, None))]));
+    world.plan = Some(node_config(&[("web/0", &unit(2, None))]));
     assert_eq!(world.act(), ["start web/0"], "something else is wanted");
 }
 
 #[test]
 fn a_running_replica_is_adopted_unchanged() {
     let unit = unit(1, Some(health()));
-    let mut world = World::new(plan(&[("web/0", &unit)]));
+    let mut world = World::new(node_config(&[("web/0", &unit)]));
     world.state.adopt("web/0".parse().unwrap(), found_running(&unit, true), world.now);
     assert_eq!(world.report(), "healthy 4");
     assert_eq!(world.act(), ["probe web/0"]);
@@ -223,7 +223,7 @@ fn a_running_replica_is_adopted_unchanged() {
 #[test]
 fn replicas_keep_running_without_a_node_config() {
     let unit = unit(1, Some(health()));
-    let mut world = World::new(plan(&[]));
+    let mut world = World::new(node_config(&[]));
     world.plan = None;
     world.state.adopt("web/0".parse().unwrap(), found_running(&unit, false), world.now);
     let how = "exited with status 1".into();
@@ -241,7 +241,7 @@ fn replicas_keep_running_without_a_node_config() {
     );
     world.state.adopt("web/2".parse().unwrap(), InitialState::NoRecord, world.now);
     assert_eq!((world.act(), world.due()), (vec![], None));
-    world.plan = Some(plan(&[("web/0", &unit), ("web/1", &unit)]));
+    world.plan = Some(node_config(&[("web/0", &unit), ("web/1", &unit)]));
     assert_eq!(world.act(), ["probe web/0", "start web/1", "remove web/2"]);
 }
 
@@ -265,14 +265,14 @@ fn called(version: u32) -> Unit {
 fn a_replica_with_ports_drains_before_it_stops() {
     let mut world = up(&called(1));
     world.at(500);
-    world.plan = Some(plan(&[("web/0", &called(2))]));
+    world.plan = Some(node_config(&[("web/0", &called(2))]));
     assert_eq!((world.act(), world.due()), (vec![], Some(2_500)));
     assert_eq!(world.report(), "stopping 0");
     assert_eq!(world.at(2_500), ["stop web/0"]);
     world.on_event("web/0", ended("exited with status 0"));
     assert_eq!(world.act(), ["start web/0"]);
     world.on_event("web/0", started());
-    world.plan = Some(plan(&[]));
+    world.plan = Some(node_config(&[]));
     assert_eq!(world.act(), ["stop web/0"], "nobody calls what has not served yet");
 }
 
@@ -286,12 +286,12 @@ fn a_job_attempt_is_not_drained() {
 fn a_draining_replica_that_is_reassigned_keeps_running() {
     let mut world = up(&called(1));
     world.at(500);
-    world.plan = Some(plan(&[]));
+    world.plan = Some(node_config(&[]));
     assert_eq!(world.act(), NOTHING);
-    world.plan = Some(plan(&[("web/0", &called(1))]));
+    world.plan = Some(node_config(&[("web/0", &called(1))]));
     assert_eq!((world.act(), world.due()), (vec![], None));
     assert_eq!(world.report(), "healthy 0");
-    world.plan = Some(plan(&[]));
+    world.plan = Some(node_config(&[]));
     assert_eq!(world.due(), Some(2_500), "it has its whole time again");
     world.stopped = true;
     assert_eq!(world.act(), ["stop web/0"], "unless its agent ends");
@@ -301,7 +301,7 @@ fn a_draining_replica_that_is_reassigned_keeps_running() {
 fn a_replica_that_exits_while_draining_is_replaced_immediately() {
     let mut world = up(&called(1));
     world.at(500);
-    world.plan = Some(plan(&[("web/0", &called(2))]));
+    world.plan = Some(node_config(&[("web/0", &called(2))]));
     world.act();
     world.on_event("web/0", ended("exited with status 1"));
     assert_eq!(world.act(), ["start web/0"]);
@@ -310,7 +310,7 @@ fn a_replica_that_exits_while_draining_is_replaced_immediately() {
 #[test]
 fn a_blocked_replica_is_not_started_and_reports_why() {
     let unit = unit(1, None);
-    let mut world = World::new(plan(&[("web/0", &unit)]));
+    let mut world = World::new(node_config(&[("web/0", &unit)]));
     let held = |world: &mut World, why: &[(&str, &str)]| {
         world.state.set_waiting(why.iter().map(|(id, why)| (id.parse().unwrap(), (*why).to_owned())).collect());
     };
@@ -323,7 +323,7 @@ fn a_blocked_replica_is_not_started_and_reports_why() {
     world.on_event("web/0", started());
     // The running process is not replaced by a revision that cannot be started yet.
     let next = super::unit(2, None);
-    world.plan = Some(plan(&[("web/0", &next)]));
+    world.plan = Some(node_config(&[("web/0", &next)]));
     held(&mut world, &[("web/0", "waiting for the secret db")]);
     assert_eq!(world.act(), [""; 0]);
     assert_eq!(world.report(), "running 0: waiting for the secret db");
@@ -334,14 +334,14 @@ fn a_blocked_replica_is_not_started_and_reports_why() {
     // A replica that is no longer planned is stopped anyway.
     world.on_event("web/0", started());
     held(&mut world, &[("web/0", "waits")]);
-    world.plan = Some(plan(&[]));
+    world.plan = Some(node_config(&[]));
     assert_eq!(world.act(), ["stop web/0"]);
 }
 
 #[test]
 fn a_requested_restart_happens_once() {
     let unit = unit(1, None);
-    let mut world = World::new(plan(&[("web/0", &unit)]));
+    let mut world = World::new(node_config(&[("web/0", &unit)]));
     assert_eq!(world.act(), ["start web/0"]);
     world.state.restart(&"web/0".parse().unwrap());
     world.on_event("web/0", started());
