@@ -51,7 +51,7 @@ fn draining_a_database_requires_confirmation() {
     let preview = environment.json(["node", "drain", home, "--dry-run", "--json"]);
     let rows = preview["replicas"].as_array().unwrap();
     let db = rows.iter().find(|row| row["replica"] == "db/0").unwrap();
-    assert_eq!((&db["outcome"], &db["because"]), (&json!("stops"), &json!("volumes")), "{preview:#}");
+    assert_eq!((&db["outcome"], &db["reason"]), (&json!("stops"), &json!("volumes")), "{preview:#}");
     let after = cluster.status();
     assert_eq!(state(&after, home), "ready");
     assert_eq!(service(&after, "db"), service(&before, "db"), "nobody has agreed, so it runs on");

@@ -58,7 +58,7 @@ pub(crate) fn progress(status: &Status, revision: &Revision, allow_unplaced: boo
     for job in status.jobs.iter().filter(|job| job.schedule.is_none() && !job.succeeded) {
         match job_progress(job) {
             Ok(line) => {
-                following += usize::from(job.follows);
+                following += usize::from(job.awaits_dependency);
                 waiting.push(line);
             }
             Err(line) => failed.push(line),

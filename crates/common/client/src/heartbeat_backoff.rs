@@ -39,8 +39,8 @@ impl HeartbeatBackoff {
         let lease = reply.fence.map_or(reply.lease, |fence| fence.min(reply.lease));
         *self = Self {
             lease: Some(lease.duration()),
-            is_small: Self::is_frequent(reply.every.duration()) || reply.fence.is_some(),
-            slack: lease.duration().saturating_sub(reply.every.duration()),
+            is_small: Self::is_frequent(reply.interval.duration()) || reply.fence.is_some(),
+            slack: lease.duration().saturating_sub(reply.interval.duration()),
             busy: 0,
         };
     }

@@ -10,12 +10,12 @@ use icefield_pki::Chain;
 
 use crate::ConnectionSlot;
 
-/// The application behind a listener, which answers the requests.
+/// The application behind a listener, which serves the requests.
 pub trait Host: Send + Sync + 'static {
     /// The type of the responses' bodies.
     type Body: Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static;
 
-    /// Creates the service that answers the requests of a connection. With `None`, the connection is closed.
+    /// Creates the service that serves the requests of a connection. With `None`, the connection is closed.
     ///
     /// If the client's certificate authenticates it, this method should call [`ConnectionSlot::authenticate`]. All other clients must
     /// authenticate with a request.

@@ -171,15 +171,15 @@ mod tests {
         let mut catalog = EndpointCatalog::new(3);
         assert!(catalog.update(Some(&shop), list(&[("api", 2), ("web", 1)]), time(100)));
         let all = catalog.since(None);
-        assert!(all.whole && all.mark == EndpointCursor { epoch: 3, index: 100 });
+        assert!(all.whole && all.cursor == EndpointCursor { epoch: 3, index: 100 });
         assert_eq!(endpoint_counts(&all), [("api", 2), ("web", 1)]);
-        assert!(!catalog.has_news(Some(all.mark)));
+        assert!(!catalog.has_news(Some(all.cursor)));
         assert!(!catalog.update(Some(&shop), list(&[("api", 2), ("web", 1)]), time(200)), "nothing has changed");
         assert!(catalog.update(Some(&shop), list(&[("api", 2), ("web", 0)]), time(90)), "a clock that goes back");
-        let changes = catalog.since(Some(all.mark));
-        assert_eq!((changes.whole, changes.mark.index, endpoint_counts(&changes)), (false, 101, vec![("web", 0)]));
+        let changes = catalog.since(Some(all.cursor));
+        assert_eq!((changes.full, changes.cursor.index, endpoint_counts(&changes)), (false, 101, vec![("web", 0)]));
         assert!(catalog.update(Some(&shop), list(&[("web", 0)]), time(300)));
-        let changes = catalog.since(Some(changes.mark));
+        let changes = catalog.since(Some(changes.cursor));
         assert_eq!((changes.gone, changes.services.len()), (BTreeSet::from([name("api")]), 0));
         assert!(catalog.since(None).gone.is_empty());
         assert_eq!((catalog.service("api"), catalog.index_of("api")), (None, Some(300)));
@@ -204,7 +204,7 @@ mod tests {
         let mark = catalog.mark;
         catalog.update(None, list(&[("web", 1)]), time(2));
         let changes = catalog.since(Some(mark));
-        assert!(changes.whole && changes.gone.is_empty(), "{} are gone", changes.gone.len());
+        assert!(changes.full && changes.gone.is_empty(), "{} are gone", changes.gone.len());
         assert_eq!(endpoint_counts(&changes), [("web", 1)]);
         assert_eq!(catalog.by_index.len(), 1);
     }

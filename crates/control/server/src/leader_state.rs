@@ -31,7 +31,7 @@ pub struct LeaderState {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseTerms {
     /// The time until its next heartbeat.
-    pub every: Millis,
+    pub interval: Millis,
     /// The time without a heartbeat after which it may be declared lost.
     pub lease: Millis,
     /// The fencing lease: the time for which it may run its singletons; `None` if that cannot be granted.
@@ -97,7 +97,7 @@ impl LeaderState {
         let every = every(seen, &config);
         let every = if has_singletons { every.min(config.every_with_singletons()) } else { every };
         let lease = lease(seen, &config, node.as_str(), now);
-        Ok(LeaseTerms { every, lease, fence })
+        Ok(LeaseTerms { interval: every, lease, fence })
     }
 
     /// Calls `look` with the observations.

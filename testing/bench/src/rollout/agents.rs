@@ -96,7 +96,7 @@ impl RolloutAgent {
             match reply {
                 Ok(reply) => {
                     reported = (!reply.unknown).then_some(content);
-                    every = reply.every.duration();
+                    every = reply.interval.duration();
                 }
                 Err(_) => reported = None,
             }

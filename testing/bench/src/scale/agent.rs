@@ -216,7 +216,7 @@ impl Agent {
                 let mut memory = self.memory.lock();
                 memory.pace.answered(&reply);
                 memory.got_response = true;
-                memory.every = reply.every.duration();
+                memory.every = reply.interval.duration();
                 memory.reported = (!reply.unknown).then_some(number);
             }
             self.fleet.counts().reports += usize::from(!is_known);
@@ -224,7 +224,7 @@ impl Agent {
             has_response.send_replace(true);
             tokio::select! {
                 _ = changed.changed() => sleep_until(sent + Self::APART).await,
-                () = sleep_until(sent + if reply.unknown { Self::APART } else { reply.every.duration() }) => {}
+                () = sleep_until(sent + if reply.unknown { Self::APART } else { reply.interval.duration() }) => {}
             }
         }
     }

@@ -112,7 +112,7 @@ impl GitopsArgs {
             url: url.clone(),
             branch: self.branch.clone(),
             directory: self.directory.as_deref().unwrap_or_default().trim_end_matches('/').to_owned(),
-            every: self.interval,
+            interval: self.interval,
             heal: self.drift == Drift::Heal,
             signers,
             credentials: self.credentials.clone(),

@@ -21,7 +21,7 @@ pub(crate) fn drain(report: &DrainReport) -> String {
             DrainOutcome::Moves { .. } => style("~").yellow(),
             DrainOutcome::Stops { .. } => style("-").red(),
             DrainOutcome::Stays { .. } => style("✗").red(),
-            DrainOutcome::Ends => style("…").yellow(),
+            DrainOutcome::Completes => style("…").yellow(),
         };
         table.row([sign.to_string(), row.replica.to_string(), outcome(&report.node, row)]);
     }
@@ -54,7 +54,7 @@ pub(crate) fn drain_remaining(report: &DrainReport) -> Vec<String> {
     let kept = replicas.iter().filter(|row| match &row.outcome {
         DrainOutcome::Moves { waits_for, .. } => waits_for.is_some(),
         DrainOutcome::Stops { .. } => false,
-        DrainOutcome::Stays { .. } | DrainOutcome::Ends => true,
+        DrainOutcome::Stays { .. } | DrainOutcome::Completes => true,
     });
     let mut lines = vec![format!("{} left: {}", count(replicas.len() as u64, "replica"), names.join(", "))];
     lines.extend(kept.take(MAX_NAMED).map(|row| format!("{} {}", row.replica, outcome(&report.node, row))));
@@ -74,10 +74,10 @@ fn outcome(node: &Name, row: &DrainedReplica) -> String {
             };
             format!("moves to {to}{wait}{first}")
         }
-        DrainOutcome::Stops { because: PinReason::Volumes } => {
+        DrainOutcome::Stops { reason: PinReason::Volumes } => {
             format!("will be down until `icefield node uncordon {node}`: its volumes are on {node}")
         }
-        DrainOutcome::Stops { because: PinReason::Daemon } => {
+        DrainOutcome::Stops { reason: PinReason::Daemon } => {
             "stops: it is this node's daemon replica".to_owned()
         }
         DrainOutcome::Stays { obstacles } if obstacles.is_empty() => "cannot be evicted: there is no other node".to_owned(),
@@ -85,7 +85,7 @@ fn outcome(node: &Name, row: &DrainedReplica) -> String {
             let obstacles: Vec<String> = obstacles.iter().map(obstacle).collect();
             format!("cannot be evicted: {}", obstacles.join("; "))
         }
-        DrainOutcome::Ends => "runs to completion first".to_owned(),
+        DrainOutcome::Completes => "runs to completion first".to_owned(),
     }
 }
 
@@ -131,9 +131,9 @@ mod tests {
         };
         let mut report = report(vec![
             ("biller/0", moves("n2", true, None)),
-            ("db/0", DrainOutcome::Stops { because: PinReason::Volumes }),
-            ("log/2", DrainOutcome::Stops { because: PinReason::Daemon }),
-            ("migrate/7", DrainOutcome::Ends),
+            ("db/0", DrainOutcome::Stops { reason: PinReason::Volumes }),
+            ("log/2", DrainOutcome::Stops { reason: PinReason::Daemon }),
+            ("migrate/7", DrainOutcome::Completes),
             ("one/0", DrainOutcome::Stays { obstacles: Vec::new() }),
             ("web/0", DrainOutcome::Stays { obstacles: vec![spread] }),
             ("web/1", moves("n3", false, Some(DrainWait::Health))),

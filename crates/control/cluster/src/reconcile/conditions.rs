@@ -32,7 +32,7 @@ pub(super) fn evaluate(state: &State, seen: &mut Observations, now: Timestamp) {
     for (machine, enrollment) in &state.trust.enrolled {
         let ends = enrollment.ends();
         if ends - now < EXPIRY_WARNING && !is_renewed(state, seen, machine, ends, now) {
-            found.push((machine.clone(), ends - EXPIRY_WARNING, NodeConditionKind::CertificateExpiring { ends }));
+            found.push((machine.clone(), ends - EXPIRY_WARNING, NodeConditionKind::CertificateExpiring { expires: ends }));
         }
     }
     let node_conditions = found.into_iter().map(|(machine, since, kind)| {
@@ -79,7 +79,7 @@ fn over(state: &State, seen: &Observations, node_condition: &NodeCondition) -> O
     if seen.node_conditions().find(&node_condition.machine, &node_condition.kind).is_some() {
         return None;
     }
-    if let NodeConditionKind::CertificateExpiring { ends } = node_condition.kind {
+    if let NodeConditionKind::CertificateExpiring { expires: ends } = node_condition.kind {
         let newest = state.trust.enrolled.get(&node_condition.machine).map_or(Timestamp::EPOCH, Enrollment::ends);
         return Some(if newest > ends { NodeConditionStep::End } else { NodeConditionStep::Forget });
     }

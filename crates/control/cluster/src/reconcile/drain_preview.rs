@@ -42,11 +42,11 @@ pub(crate) fn preview_drain(
     }
     let mut outcome = |replica: &ReplicaId| {
         if let Some(because) = bond(state, replica) {
-            return DrainOutcome::Stops { because };
+            return DrainOutcome::Stops { reason: because };
         }
         let is_service = state.spec.as_deref().is_some_and(|spec| spec.services.contains_key(&replica.service));
         if !is_service {
-            return DrainOutcome::Ends;
+            return DrainOutcome::Completes;
         }
         match goals.remove(replica) {
             Some(to) => {

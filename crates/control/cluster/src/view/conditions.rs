@@ -93,7 +93,7 @@ pub fn machine_condition(NodeCondition { machine, since, kind }: &NodeCondition,
             new(ConditionKind::ClockSkew, Ticket, what)
                 .hint("check its time daemon and hypervisor, or the leader's if many nodes report this")
         }
-        NodeConditionKind::CertificateExpiring { ends } => {
+        NodeConditionKind::CertificateExpiring { expires: ends } => {
             let what = format!("has not renewed its certificate, which {}", expiry(*ends, now));
             let has_expired = *ends <= now;
             let hint = match machine {

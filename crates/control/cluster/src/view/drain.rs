@@ -75,8 +75,8 @@ mod tests {
         let names: Vec<&str> = fates.iter().map(|(replica, _)| replica.as_str()).collect();
         assert_eq!(names, ["api/0", "db/0", "log/0", "one/0", "web/0"]);
         assert_eq!(fates[0].1, moves(false));
-        assert_eq!(fates[1].1, DrainOutcome::Stops { because: PinReason::Volumes });
-        assert_eq!(fates[2].1, DrainOutcome::Stops { because: PinReason::Daemon });
+        assert_eq!(fates[1].1, DrainOutcome::Stops { reason: PinReason::Volumes });
+        assert_eq!(fates[2].1, DrainOutcome::Stops { reason: PinReason::Daemon });
         assert_eq!(fates[3].1, moves(true));
         let DrainOutcome::Stays { obstacles } = &fates[4].1 else { panic!("{fates:?}") };
         assert_eq!(obstacles.len(), 1, "{obstacles:?}");
@@ -140,7 +140,7 @@ mod tests {
         let to = Assignment { node: name("n1"), revision, ports: Default::default() };
         let change = Change { replica: replica("move/0"), kind: ChangeKind::Place { to }, reason: "new".into() };
         sample.done(Command::Place { at: time(5), seen: sample.state.version, changes: vec![change] });
-        assert_eq!(unseen(&sample), [("move/0".to_owned(), DrainOutcome::Ends)]);
+        assert_eq!(unseen(&sample), [("move/0".to_owned(), DrainOutcome::Completes)]);
         sample.done(Command::Node { at: time(6), node: name("n1"), action: NodeAction::Drain });
         let commands =
             crate::reconcile::reconcile(&sample.state, &Observations::new(time(0)), &Default::default(), time(7));

@@ -32,7 +32,7 @@ fn job_status(state: &State, seen: Option<&Observations>, name: &ServiceName) ->
         schedule: declared.and_then(|job| job.schedule.clone()),
         next: record.next,
         message: pending.or_else(|| run_waits_for(state, name)),
-        follows: run_follows(state, name).is_some(),
+        awaits_dependency: run_follows(state, name).is_some(),
         run: record.run.clone(),
         last: record.history.back().cloned(),
     })

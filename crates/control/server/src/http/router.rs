@@ -159,7 +159,7 @@ pub(crate) fn router(app: Arc<App>) -> Router {
         };
         router = router.route(route.operation.path, checked);
     }
-    // This server answers these two itself. They need no leader, and are open to everyone.
+    // This server handles these two itself. They need no leader, and are open to everyone.
     router =
         router.route("/v1/openapi.json", get(|| async { Json(&*OPENAPI) })).route("/healthz", get(|| async { "ok" }));
     for rpc in Rpc::ALL {

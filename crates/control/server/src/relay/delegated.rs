@@ -105,7 +105,7 @@ impl DelegatedNodes {
         for (((node, message), heard), response) in sent.into_iter().zip(&response.responses) {
             match (message, response) {
                 (NodeMessage::Alive(alive), NodeResponse::Delegated(reply)) => {
-                    self.every = self.every.max(reply.every);
+                    self.every = self.every.max(reply.interval);
                     self.lease = reply.lease;
                     let until = now + jitter(Self::REFRESH);
                     let watch = reply.watch.clone();
@@ -127,7 +127,7 @@ mod tests {
     fn only_an_unchanged_node_is_answered_and_only_while_the_same_leader_takes_batches() {
         let node = Name::new("n1").unwrap();
         let alive = Alive::new(Timestamp::from_millis(1), 3);
-        let reply = r#"{"generation":4,"every":"10s","lease":"21s","endpoints":{}}"#;
+        let reply = r#"{"generation":4,"interval":"10s","lease":"21s","endpoints":{}}"#;
         let response = RelayResponse {
             responses: vec![NodeResponse::Delegated(serde_json::from_str(reply).unwrap())],
             continues: true,

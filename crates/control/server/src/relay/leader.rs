@@ -108,7 +108,7 @@ impl BatchContext {
         let known = if is_known { seen.known_endpoints(node).unwrap_or_default() } else { Default::default() };
         let reply = Box::new(HeartbeatReply {
             generation: record.map_or(GenerationNumber::NONE, |record| record.generation),
-            every: every(seen, config),
+            interval: every(seen, config),
             lease: lease(seen, config, node.as_str(), *now),
             fence: None,
             unknown: !is_known,
@@ -123,7 +123,7 @@ impl BatchContext {
             return Ok(Remainder::Agreement(reply, registration.map(Box::new)));
         }
         // The leases of a small fleet are too short for delegation.
-        let is_large = reply.every > config.heartbeat;
+        let is_large = reply.interval > config.heartbeat;
         let is_calm = is_known && is_quiet && reply.endpoints.is_empty() && record.is_some_and(|record| !record.lost);
         Ok(Remainder::Nothing(match self.session {
             Some(session) if is_large && is_calm && seen.is_settled(node) => {
@@ -159,7 +159,7 @@ async fn complete(app: &App, node: &Name, remainder: Remainder) -> Result<NodeRe
         settle(app.group.propose(*command).await?)?;
     }
     if app.group.state().await.has_singletons(node.as_str()) {
-        LeaseTerms { every: reply.every, lease: reply.lease, fence: reply.fence } = app.leader_state.promise(node).await?;
+        LeaseTerms { interval: reply.interval, lease: reply.lease, fence: reply.fence } = app.leader_state.promise(node).await?;
     }
     // A fencing lease is valid only with the generation that is newest after it was granted.
     reply.generation =

@@ -218,7 +218,7 @@ fn nodes_join_get_their_plans_and_are_lost() {
         assert_eq!(client.node_config(&n1, None, Duration::ZERO).await.unwrap(), None);
         client.apply(&ApplyRequest::unconditional(crate::harness::spec(2))).await.unwrap();
         let reply = client.heartbeat(&n1, &heartbeat()).await.unwrap();
-        assert!(reply.every < reply.lease);
+        assert!(reply.interval < reply.lease);
         client.heartbeat(&n2, &heartbeat()).await.unwrap();
         // From now on only n1 sends heartbeats.
         let beats = tokio::spawn({

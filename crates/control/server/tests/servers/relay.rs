@@ -63,7 +63,7 @@ fn a_follower_keeps_the_lease_of_a_quiet_node_in_a_large_fleet_and_says_when_it_
         client.heartbeat(&node, &report).await.unwrap();
         for _ in 0..6 {
             let reply = client.alive(&node, &alive).await.unwrap();
-            assert_eq!((reply.every, reply.unknown), (Millis::new(1_000), false));
+            assert_eq!((reply.interval, reply.unknown), (Millis::new(1_000), false));
             tokio::time::sleep(Duration::from_millis(800)).await;
         }
         let events = group.client().events(None, Duration::ZERO).await.unwrap().events;

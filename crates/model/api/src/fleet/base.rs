@@ -68,7 +68,7 @@ pub struct SystemReport {
     /// The desired system: the one last assigned to the node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub system: Option<StorePath>,
-    /// The time when the node was assigned it; see [`icefield_plan::PlannedSystem::asked`].
+    /// The time when it was assigned to the node; see [`icefield_plan::PlannedSystem::asked`].
     pub asked: Timestamp,
     /// The node's generation that names this system.
     pub generation: GenerationNumber,
@@ -94,7 +94,7 @@ pub struct SystemEntry {
     pub generation: GenerationNumber,
     /// The system.
     pub system: StorePath,
-    /// The time when the node was assigned it, in Unix milliseconds.
+    /// The time when it was assigned to the node, in Unix milliseconds.
     pub asked: Timestamp,
     /// The time of the outcome, in Unix milliseconds.
     pub at: Timestamp,

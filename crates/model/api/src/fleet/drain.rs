@@ -30,7 +30,7 @@ impl DrainReport {
 
     /// Returns the replicas whose data is on the node. They are down until the node is uncordoned.
     pub fn down(&self) -> impl Iterator<Item = &ReplicaId> {
-        let down = |row: &&DrainedReplica| row.outcome == DrainOutcome::Stops { because: PinReason::Volumes };
+        let down = |row: &&DrainedReplica| row.outcome == DrainOutcome::Stops { reason: PinReason::Volumes };
         self.replicas.iter().filter(down).map(|row| &row.replica)
     }
 }
@@ -62,7 +62,7 @@ pub enum DrainOutcome {
     /// It is stopped after all others are evicted, and restarted when the node is uncordoned.
     Stops {
         /// The reason why it is pinned to the node.
-        because: PinReason,
+        reason: PinReason,
     },
     /// It fits on no other node, so it blocks the drain.
     Stays {

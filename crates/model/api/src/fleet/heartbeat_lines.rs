@@ -104,7 +104,7 @@ mod tests {
             (r#""unknown":true"#, None),
             (r#""unknown":true"#, None),
         ] {
-            let text = format!(r#"{{"generation":4,"every":"1s","lease":"3s","endpoints":{{}},{more}}}"#);
+            let text = format!(r#"{{"generation":4,"interval":"1s","lease":"3s","endpoints":{{}},{more}}}"#);
             let reply: HeartbeatReply = serde_json::from_str(&text).unwrap();
             let line = server.write_reply(reply.clone()).unwrap();
             assert_eq!(agent.read_reply(&line).unwrap(), reply);

@@ -29,7 +29,7 @@ pub struct JobStatus {
     pub message: Option<String>,
     /// True if the run waits for a service or another job that this job depends on.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub follows: bool,
+    pub awaits_dependency: bool,
     /// The run in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub run: Option<JobRun>,

@@ -132,7 +132,7 @@ impl Heartbeats {
                         tracing::info!("reconnected to a server");
                     }
                     known = !reply.unknown;
-                    every = reply.every.duration().max(Self::MIN_INTERVAL);
+                    every = reply.interval.duration().max(Self::MIN_INTERVAL);
                     backoff.answered(&reply);
                     if let Some(time) = reply.time {
                         clock.record_response(sent, time);
@@ -178,7 +178,7 @@ impl Heartbeats {
     ) {
         let reply = &heartbeat.reply;
         self.contact.send_replace(heartbeat.sent);
-        self.servers.set_interval(Some(reply.every.duration()));
+        self.servers.set_interval(Some(reply.interval.duration()));
         if *self.watched.borrow() != reply.watch {
             self.watched.send_replace(reply.watch.clone());
         }

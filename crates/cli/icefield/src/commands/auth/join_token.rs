@@ -99,6 +99,6 @@ pub(crate) async fn create(client: &Client, holder: TokenHolder, ttl: Millis) ->
         TokenHolder::Node(name) => (JoinRole::Node, name, None),
         TokenHolder::Pool(pool) => (JoinRole::Node, None, Some(pool)),
     };
-    client.create_join_token(&JoinTokenRequest { id: token.id(), hash: token.hash(), role, name, pool, valid: ttl }).await?;
+    client.create_join_token(&JoinTokenRequest { id: token.id(), hash: token.hash(), role, name, pool, ttl }).await?;
     Ok(token)
 }

@@ -100,7 +100,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &TokenArgs) -> Result<u8, Co
                     token: proof,
                     role: *role,
                     namespaces: namespace.iter().cloned().collect(),
-                    valid: Some(*ttl),
+                    ttl: Some(*ttl),
                     ssh_keys: read_ssh_keys(ssh_key)?,
                 };
                 let tokens = client.create_token(&request).await?;
@@ -109,7 +109,7 @@ pub(crate) fn run(cluster: &ClusterArgs, arguments: &TokenArgs) -> Result<u8, Co
             }
             TokenCommand::Rotate { name, overlap, ttl } => {
                 let (token, proof) = new_token(&client).await?;
-                let request = UserTokenRotation { token: proof, overlap: *overlap, valid: Some(*ttl) };
+                let request = UserTokenRotation { token: proof, overlap: *overlap, ttl: Some(*ttl) };
                 let tokens = client.rotate_token(name, &request).await?;
                 output::line(&token.reveal())?;
                 print_expiry(&tokens, name, token.id());

@@ -152,9 +152,9 @@ impl GatewayWatcher {
 
     async fn watch_endpoints(&mut self) -> Result<(), ClientError> {
         let changes = self.client.changed_endpoints(self.mark, ROUTE_POLL_INTERVAL).await?;
-        self.endpoints.retain(|service, _| !changes.whole && !changes.gone.contains(service));
+        self.endpoints.retain(|service, _| !changes.full && !changes.gone.contains(service));
         self.endpoints.extend(changes.services);
-        self.mark = Some(changes.mark);
+        self.mark = Some(changes.cursor);
         Ok(())
     }
 

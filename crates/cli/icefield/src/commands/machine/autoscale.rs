@@ -252,7 +252,7 @@ impl PoolScaler<'_> {
             let is_harmless = |outcome: &DrainOutcome| {
                 matches!(
                     outcome,
-                    DrainOutcome::Moves { stops_first: false, .. } | DrainOutcome::Stops { because: PinReason::Daemon }
+                    DrainOutcome::Moves { stops_first: false, .. } | DrainOutcome::Stops { reason: PinReason::Daemon }
                 )
             };
             if report.others.is_empty() && report.replicas.iter().all(|replica| is_harmless(&replica.outcome)) {

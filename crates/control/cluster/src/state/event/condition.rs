@@ -45,7 +45,7 @@ impl NodeConditionEvent {
         match &node_condition.kind {
             NodeConditionKind::Unreachable => Self::Unreachable,
             NodeConditionKind::FullDisk(disk) => Self::FullDisk(disk.clone()),
-            NodeConditionKind::CertificateExpiring { ends } => Self::CertificateExpiring { left: *ends - at },
+            NodeConditionKind::CertificateExpiring { expires: ends } => Self::CertificateExpiring { left: *ends - at },
             NodeConditionKind::RunawayClock { ppm } => Self::RunawayClock { ppm: *ppm },
         }
     }

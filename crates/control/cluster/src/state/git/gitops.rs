@@ -60,7 +60,7 @@ impl State {
                     Some(holder) if holder == turn => {}
                     // The next round is planned now, so that a webhook during this one is not forgotten.
                     None if status.due <= at || status.turn.is_some() => {
-                        status.due = at + status.source.every.max(GitopsSource::MIN_INTERVAL)
+                        status.due = at + status.source.interval.max(GitopsSource::MIN_INTERVAL)
                     }
                     _ => return Err(GitRejection::LockLost),
                 }
@@ -91,7 +91,7 @@ mod tests {
         let mut sample = Sample::default();
         let hook = Revision::of("secret");
         let source =
-            json!({"url": "https://a.example/r", "branch": "main", "every": "60s", "heal": true, "hook": hook});
+            json!({"url": "https://a.example/r", "branch": "main", "interval": "60s", "heal": true, "hook": hook});
         let request = GitopsSourceRequest { stack: None, source: serde_json::from_value(source).unwrap() };
         sample.done(Command::SetGitopsSource { at: time(0), user: None, change: request });
         let mut works =

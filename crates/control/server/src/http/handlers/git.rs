@@ -152,7 +152,7 @@ pub(crate) async fn set_gitops_source(
 
 fn check_source(source: &GitopsSource) -> Result<(), ApiError> {
     check_variables(&source.variables)?;
-    if source.every < GitopsSource::MIN_INTERVAL {
+    if source.interval < GitopsSource::MIN_INTERVAL {
         return Err(ApiError::invalid(format!(
             "the sync interval must be at least {}; use a webhook for faster syncs",
             GitopsSource::MIN_INTERVAL

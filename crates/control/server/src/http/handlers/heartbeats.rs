@@ -104,10 +104,10 @@ struct StreamedHeartbeats {
 impl StreamedHeartbeats {
     /// The maximum size in bytes of a heartbeat's line.
     const MAX_LINE_BYTES: usize = 1 << 10;
-    /// The minimum time between two answers. The limits on requests count a stream only once.
+    /// The minimum time between two responses. The limits on requests count a stream only once.
     const MIN_INTERVAL: Duration = Duration::from_millis(10);
 
-    /// Waits for the next heartbeat, and returns the line that answers it; `None` if the stream has to end.
+    /// Waits for the next heartbeat, and returns the response line; `None` if the stream has to end.
     async fn respond_to_next(&mut self) -> Result<Option<Vec<u8>>, ApiError> {
         let line = self.body.next(Self::MAX_LINE_BYTES).await?;
         let now = Instant::now();

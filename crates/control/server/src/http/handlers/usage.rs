@@ -25,7 +25,7 @@ const MAX_CONCURRENT: usize = 64;
 const MAX_RESPONSE_BYTES: usize = 4 << 20;
 /// The timeout for an agent.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The timeout for all agents. Those of the largest fleets do not all answer in that time.
+/// The timeout for all agents. Those of the largest fleets do not all respond in that time.
 const TOTAL_TIMEOUT: Duration = Duration::from_secs(6);
 
 #[derive(Debug, Deserialize)]

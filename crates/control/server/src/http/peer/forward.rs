@@ -20,7 +20,7 @@ use crate::http::watch::forward_timeout;
 /// The header with the leader's URL in a forwarded response. A client that sends its next request there saves the detour.
 const LEADER_HEADER: HeaderName = HeaderName::from_static(ServerStatus::LEADER_HEADER);
 
-/// The reason why another server did not answer a forwarded request.
+/// The reason why another server did not respond to a forwarded request.
 #[derive(Debug)]
 pub(crate) enum ForwardError {
     /// The other server could not be reached, and has not seen the request.
