@@ -39,7 +39,7 @@ pub fn extract_files(file: File, to: &Path, limit: u64) -> io::Result<()> {
         };
         let name = Path::new(OsStr::from_bytes(&item.path)).to_owned();
         let reject = |what: &str| io::Error::other(format!("entry {name:?} {what}"));
-        let within = |path: &Path| below(to, path).ok_or_else(|| reject("escapes the archive root"));
+        let within = |path: &Path| join_within(to, path).ok_or_else(|| reject("escapes the archive root"));
         let path = within(&name)?;
         let target = Path::new(OsStr::from_bytes(&item.link));
         let directory = if path == to { to } else { path.parent().unwrap_or(to) };
@@ -56,7 +56,7 @@ pub fn extract_files(file: File, to: &Path, limit: u64) -> io::Result<()> {
 }
 
 /// Joins `path` to `top`, or returns `None` if it would escape. There are no links below `top`.
-fn below(top: &Path, path: &Path) -> Option<PathBuf> {
+fn join_within(top: &Path, path: &Path) -> Option<PathBuf> {
     let mut parts = Vec::new();
     for part in path.components() {
         match part {

@@ -29,9 +29,9 @@ impl HeartbeatBackoff {
     /// The backoff after the first failure.
     const MIN_BACKOFF: Duration = Duration::from_millis(500);
 
-    /// Returns true if heartbeats that are `every` apart are those of a small fleet.
-    pub fn is_frequent(every: Duration) -> bool {
-        every <= Self::MIN_BACKOFF
+    /// Returns true if heartbeats that are `interval` apart are those of a small fleet.
+    pub fn is_frequent(interval: Duration) -> bool {
+        interval <= Self::MIN_BACKOFF
     }
 
     /// Notes a response.
@@ -70,20 +70,20 @@ impl HeartbeatBackoff {
         jitter((first * (1 << self.busy.saturating_sub(1))).min(longest))
     }
 
-    /// Returns the random time by which a new agent puts off its first sample, if heartbeats are `every` apart. It is zero in a small
+    /// Returns the random time by which a new agent puts off its first sample, if heartbeats are `interval` apart. It is zero in a small
     /// fleet, and up to two minutes in the largest. After a power cut, the servers then get to the registrations first.
-    pub fn sample_delay(every: Duration) -> Duration {
-        up_to(every.saturating_sub(Self::MIN_BACKOFF) * 4)
+    pub fn sample_delay(interval: Duration) -> Duration {
+        up_to(interval.saturating_sub(Self::MIN_BACKOFF) * 4)
     }
 
     /// Does the same for the report that its certificate and its bundle are still the current ones: up to ten minutes.
-    pub fn certificate_delay(every: Duration) -> Duration {
-        Self::sample_delay(every) * 5
+    pub fn certificate_delay(interval: Duration) -> Duration {
+        Self::sample_delay(interval) * 5
     }
 
     /// Returns the minimum long-poll time for node configs and endpoints: up to five minutes.
-    pub fn long_poll(every: Duration) -> Duration {
-        jitter((every * 15).min(Duration::from_secs(300)))
+    pub fn long_poll(interval: Duration) -> Duration {
+        jitter((interval * 15).min(Duration::from_secs(300)))
     }
 }
 
@@ -106,11 +106,11 @@ mod tests {
     use super::*;
 
     /// Returns the backoff after a response with these times, in milliseconds.
-    fn answered(every: u64, lease: u64) -> HeartbeatBackoff {
+    fn answered(interval: u64, lease: u64) -> HeartbeatBackoff {
         let mut backoff = HeartbeatBackoff::default();
         backoff.answered(&HeartbeatReply {
             generation: GenerationNumber::NONE,
-            every: Millis::new(every),
+            interval: Millis::new(interval),
             lease: Millis::new(lease),
             fence: None,
             unknown: false,
@@ -141,11 +141,11 @@ mod tests {
 
     #[test]
     fn failover_happens_before_the_lease_expires() {
-        for (every, lease, attempts) in [(500, 2_000, 1), (10_000, 21_000, 1), (20_000, 41_000, 2), (30_000, 61_000, 2)]
+        for (interval, lease, attempts) in [(500, 2_000, 1), (10_000, 21_000, 1), (20_000, 41_000, 2), (30_000, 61_000, 2)]
         {
             for _ in 0..100 {
-                let (spent, made) = until_it_leaves(answered(every, lease));
-                assert!(spent < Duration::from_millis(lease - every), "{spent:?} of {lease} ms");
+                let (spent, made) = until_it_leaves(answered(interval, lease));
+                assert!(spent < Duration::from_millis(lease - interval), "{spent:?} of {lease} ms");
                 assert_eq!(made, attempts);
             }
         }
@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn only_a_large_fleet_puts_off_its_first_requests() {
-        let longest = |delay: fn(Duration) -> Duration, every| (0..100).map(|_| delay(every)).max().unwrap().as_secs();
+        let longest = |delay: fn(Duration) -> Duration, interval| (0..100).map(|_| delay(interval)).max().unwrap().as_secs();
         assert_eq!(longest(HeartbeatBackoff::certificate_delay, Duration::from_millis(500)), 0);
         assert!((60..120).contains(&longest(HeartbeatBackoff::sample_delay, Duration::from_secs(30))));
         assert!((150..=300).contains(&longest(HeartbeatBackoff::long_poll, Duration::from_secs(30))));

@@ -122,7 +122,7 @@ impl EndpointCatalog {
             }
         }
         let cluster = self.cluster.clone();
-        EndpointChanges { schema: SCHEMA, cluster, mark: self.mark, whole: known.is_none(), services, gone }
+        EndpointChanges { schema: SCHEMA, cluster, mark: self.mark, full: known.is_none(), services, gone }
     }
 
     /// Returns a service's endpoints; `None` if there is no such service.
@@ -171,7 +171,7 @@ mod tests {
         let mut catalog = EndpointCatalog::new(3);
         assert!(catalog.update(Some(&shop), list(&[("api", 2), ("web", 1)]), time(100)));
         let all = catalog.since(None);
-        assert!(all.whole && all.cursor == EndpointCursor { epoch: 3, index: 100 });
+        assert!(all.full && all.cursor == EndpointCursor { epoch: 3, index: 100 });
         assert_eq!(endpoint_counts(&all), [("api", 2), ("web", 1)]);
         assert!(!catalog.has_news(Some(all.cursor)));
         assert!(!catalog.update(Some(&shop), list(&[("api", 2), ("web", 1)]), time(200)), "nothing has changed");
@@ -191,7 +191,7 @@ mod tests {
         let mut catalog = EndpointCatalog::new(4);
         catalog.update(None, list(&[("web", 1)]), time(100));
         for mark in [EndpointCursor { epoch: 3, index: 100 }, EndpointCursor { epoch: 4, index: 101 }] {
-            assert!(catalog.has_news(Some(mark)) && catalog.since(Some(mark)).whole, "{mark:?}");
+            assert!(catalog.has_news(Some(mark)) && catalog.since(Some(mark)).full, "{mark:?}");
         }
     }
 

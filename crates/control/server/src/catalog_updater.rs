@@ -69,7 +69,7 @@ impl CatalogUpdater {
         let mut last_requested = self.last_requested.subscribe();
         let mut changes = self.group.changes();
         let mut observation_changes = self.leader_state.observation_changes();
-        self.hear().await;
+        self.await_reports().await;
         loop {
             let is_wanted = |last_requested: &Option<Instant>| last_requested.is_some_and(|last_requested| last_requested.elapsed() < Self::IDLE_TIMEOUT);
             if !is_wanted(&last_requested.borrow_and_update()) {
@@ -81,7 +81,7 @@ impl CatalogUpdater {
             changes.borrow_and_update();
             observation_changes.borrow_and_update();
             let started = Instant::now();
-            let (next, changed) = self.look(catalog).await;
+            let (next, changed) = self.inspect(catalog).await;
             catalog = next;
             if changed || self.catalog.borrow().is_none() {
                 self.catalog.send_replace(Some(Arc::new(catalog.clone())));
@@ -99,14 +99,14 @@ impl CatalogUpdater {
 
     /// Waits until every node with replicas has reported, or has had time to. A new leader assumes that the replicas of unreported nodes
     /// are serving, and would otherwise publish that assumption.
-    pub(crate) async fn hear(&self) {
+    pub(crate) async fn await_reports(&self) {
         let until = Instant::now() + self.config.heartbeat.duration() * 2;
         let mut observation_changes = self.leader_state.observation_changes();
         loop {
             observation_changes.borrow_and_update();
             let agreed = self.group.current_state().await;
             if let Ok(state) = agreed
-                && self.leader_state.look(|seen| view::has_reported(&state, seen)).await.unwrap_or(false)
+                && self.leader_state.inspect(|seen| view::has_reported(&state, seen)).await.unwrap_or(false)
             {
                 return;
             }
@@ -118,7 +118,7 @@ impl CatalogUpdater {
     }
 
     /// Brings the catalog up to date. Returns true with it if that changed anything.
-    async fn look(&self, catalog: EndpointCatalog) -> (EndpointCatalog, bool) {
+    async fn inspect(&self, catalog: EndpointCatalog) -> (EndpointCatalog, bool) {
         let state = self.group.state().await;
         let seen = self.leader_state.hold().await;
         let before = catalog.clone();

@@ -100,9 +100,9 @@ impl LeaderState {
         Ok(LeaseTerms { interval: every, lease, fence })
     }
 
-    /// Calls `look` with the observations.
-    pub async fn look<T>(&self, look: impl FnOnce(&Observations) -> T) -> Result<T, ProposeError> {
-        self.seen.lock().await.as_ref().map(look).ok_or(ProposeError::NotLeader)
+    /// Calls `inspect` with the observations.
+    pub async fn inspect<T>(&self, inspect: impl FnOnce(&Observations) -> T) -> Result<T, ProposeError> {
+        self.seen.lock().await.as_ref().map(inspect).ok_or(ProposeError::NotLeader)
     }
 
     /// Locks the observations for a longer use. No heartbeat is stored meanwhile.
@@ -111,7 +111,7 @@ impl LeaderState {
     }
 
     /// Locks the observations if nobody has them or waits for them.
-    pub(crate) fn try_hold(&self) -> Option<MutexGuard<'_, Option<Observations>>> {
+    pub(crate) fn try_lock_observations(&self) -> Option<MutexGuard<'_, Option<Observations>>> {
         self.seen.try_lock().ok()
     }
 
@@ -212,7 +212,7 @@ impl LeaderState {
     /// Returns the commands that are due now, and the time that deciding took. It runs where it does not block other tasks.
     async fn decide(&self, mut reconciler: Reconciler) -> (Reconciler, Vec<Command>, Duration) {
         let state = self.group.state().await;
-        if let Ok(Some(inputs)) = self.look(|seen| reconciler.needs_preparation(&state, seen)).await {
+        if let Ok(Some(inputs)) = self.inspect(|seen| reconciler.needs_preparation(&state, seen)).await {
             let state = Arc::clone(&state);
             let prepare = move || {
                 reconciler.prepare(&state, &inputs);

@@ -196,7 +196,7 @@ impl Server {
             PackageReplicator::open(&data, Arc::clone(&group), http.clone()).map_err(StartError::Packages)?;
         let packages = Arc::new(packages);
         let leader_state = Arc::new(LeaderState::new(Arc::clone(&group), cluster, clock));
-        let (shutting_down, ends) = watch::channel(false);
+        let (shutting_down, shutdown_signal) = watch::channel(false);
         let mut tasks = JoinSet::new();
         let catalog_updater = Arc::new(CatalogUpdater::new(Arc::clone(&group), Arc::clone(&leader_state), cluster, clock));
         let catalogs = Arc::clone(&catalog_updater);
@@ -246,7 +246,7 @@ impl Server {
             extras,
             templates,
             last_leader_contact: Default::default(),
-            ends,
+            shutdown_signal,
         };
         let app = Arc::new(app);
         let runtimes = if keyring.is_some() { Runtimes::start() } else { Ok(Runtimes::shared()) };
@@ -273,7 +273,7 @@ impl Server {
                 async move { client.move_server(&server, &to).await.map(drop) }
             }
         }));
-        tasks.spawn(secrets::keep(Arc::clone(&group), Arc::clone(&vault), http.clone(), clock));
+        tasks.spawn(secrets::maintain(Arc::clone(&group), Arc::clone(&vault), http.clone(), clock));
         let (written, entries) = watch::channel(0);
         let audit = data.join("audit.jsonl");
         for sink in audit_to {
@@ -284,7 +284,7 @@ impl Server {
         if let Some(PreparedIdentity { keyring, directory, unwritten }) = prepared {
             let (mark_sender, mark) = watch::channel(None);
             tasks.spawn(sync_trust(Arc::clone(&group), keyring.clone(), mark_sender));
-            tasks.spawn(members::keep(Arc::clone(&group), members_sender));
+            tasks.spawn(members::maintain(Arc::clone(&group), members_sender));
             tasks.spawn(Search { group: Arc::clone(&group), others: keyring.clone(), named, peer_reports }.run());
             let client = Client::over(http, [app.api.clone()]);
             if let Some(credential) = keyring.content().credential {

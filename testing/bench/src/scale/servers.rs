@@ -53,7 +53,7 @@ impl SecureGroup {
             let join = JoinToken::generate(token.authority())?;
             let id = join.id();
             let hash = join.hash();
-            let valid = Millis::new(60_000);
+            let ttl = Millis::new(60_000);
             client
                 .create_join_token(&JoinTokenRequest {
                     id,
@@ -61,7 +61,7 @@ impl SecureGroup {
                     role: JoinRole::Server,
                     name: None,
                     pool: None,
-                    valid,
+                    ttl,
                 })
                 .await?;
             servers.push(server(at).args(["--join", &urls[0]]).env("ICEFIELD_JOIN_TOKEN", &*join.reveal()).spawn()?);

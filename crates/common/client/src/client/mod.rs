@@ -135,7 +135,7 @@ impl Client {
     }
 
     /// Sticks to the responding server instead of moving to the leader, so that agents spread over all servers.
-    pub fn staying(self) -> Self {
+    pub fn sticky(self) -> Self {
         Self { is_pinned: true, ..self }
     }
 

@@ -84,7 +84,7 @@ impl Session {
         &self,
         stream: &str,
     ) -> Result<impl Stream<Item = Result<Bytes, SessionError>> + Unpin + use<>, SessionError> {
-        let body = self.ask("GET", stream, Body::default()).await?;
+        let body = self.call("GET", stream, Body::default()).await?;
         Ok(body.into_data_stream().map_err(SessionError::from))
     }
 
@@ -94,18 +94,18 @@ impl Session {
         S: Stream<Item = Result<Bytes, E>> + Send + 'static,
         E: std::error::Error + Send + Sync + 'static,
     {
-        self.ask("POST", "input", Body::wrap_stream(input)).await.map(drop)
+        self.call("POST", "input", Body::wrap_stream(input)).await.map(drop)
     }
 
     /// Sets the size of the terminal of the session's command.
     pub async fn resize(&self, size: WindowSize) -> Result<(), SessionError> {
         let WindowSize { columns, rows } = size;
-        self.ask("POST", &format!("size?columns={columns}&rows={rows}"), Body::default()).await.map(drop)
+        self.call("POST", &format!("size?columns={columns}&rows={rows}"), Body::default()).await.map(drop)
     }
 
     /// Waits for the session's command to exit.
     pub async fn end(&self) -> Result<SessionEnd, SessionError> {
-        let body = read_short(self.ask("GET", "end", Body::default()).await?).await?;
+        let body = read_short(self.call("GET", "end", Body::default()).await?).await?;
         serde_json::from_slice(&body)
             .map_err(|error| SessionError::Refused(format!("invalid response from the agent: {error}")))
     }
@@ -113,12 +113,12 @@ impl Session {
     /// Opens a connection to the port that the session forwards.
     pub async fn connect(&self) -> Result<impl AsyncRead + AsyncWrite + Unpin + Send + use<>, SessionError> {
         let (near, far) = tokio::io::duplex(Self::BUFFER);
-        let response = self.ask("POST", "connect", Body::wrap_stream(ReaderStream::new(far))).await?;
+        let response = self.call("POST", "connect", Body::wrap_stream(ReaderStream::new(far))).await?;
         let reader = StreamReader::new(response.into_data_stream().map_err(std::io::Error::other));
         Ok(tokio::io::join(reader, near))
     }
 
-    async fn ask(&self, method: &str, path: &str, body: Body) -> Result<Incoming, SessionError> {
+    async fn call(&self, method: &str, path: &str, body: Body) -> Result<Incoming, SessionError> {
         let request = hyper::Request::builder().method(method).uri(format!("http://session/{path}")).body(body);
         let request = request.map_err(|error| SessionError::Refused(error.to_string()))?;
         let response = self.requests.clone().send_request(request).await?;

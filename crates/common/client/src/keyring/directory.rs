@@ -32,7 +32,7 @@ pub enum IdentityError {
     #[error(
         "cannot load {path}: {source}; move it aside and join again with a new token (`icefield auth join-token create`)"
     )]
-    Damaged {
+    Corrupt {
         /// The file.
         path: PathBuf,
         /// The problem of the file.
@@ -118,7 +118,7 @@ impl IdentityDirectory {
         let Some(text) = read(&identity)? else { return Ok(None) };
         let damaged = |path: &Path| {
             let path = path.to_owned();
-            move |source| IdentityError::Damaged { path, source }
+            move |source| IdentityError::Corrupt { path, source }
         };
         let credential = Credential::from_pem(&text).map_err(damaged(&identity))?;
         let trusted = read(&bundle)?.unwrap_or_default();

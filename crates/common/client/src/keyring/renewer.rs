@@ -65,7 +65,7 @@ impl CertRenewer {
                     }
                     continue;
                 }
-                todo => match self.ask(todo == KeyringTask::Renew).await {
+                todo => match self.exchange(todo == KeyringTask::Renew).await {
                     Ok(bundle) => {
                         let revoked = mark.and_then(|mark| mark.revoked);
                         reported = bundle.map(|bundle| LastExchange { bundle, revoked });
@@ -84,7 +84,7 @@ impl CertRenewer {
 
     /// Reports this machine's bundle, and stores the bundle and certificate from the response. Returns the bundle that
     /// was reported; `None` after a renewal, because a new report must then show that the new certificate works.
-    async fn ask(&self, renew: bool) -> Result<Option<Revision>, RenewalError> {
+    async fn exchange(&self, renew: bool) -> Result<Option<Revision>, RenewalError> {
         let content = self.keyring.content();
         let next = if renew { NextKey::of(&content)? } else { None };
         let request = next.as_ref().map(NextKey::request).transpose()?;

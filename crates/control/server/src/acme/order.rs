@@ -9,7 +9,7 @@ use instant_acme::{
 
 use super::AcmeError;
 use crate::http::App;
-use crate::monitoring::{ExternalError, run_program};
+use crate::monitoring::{ExternalError, run_command};
 
 /// The timeout for the DNS hook, which waits for the record to propagate.
 const DNS_HOOK_TIMEOUT: Duration = Duration::from_secs(300);
@@ -101,7 +101,7 @@ impl HostOrder {
     async fn change_record(&self, app: &App, acme: &Acme, action: &str) -> Result<(), ExternalError> {
         let (AcmeChallenge::Dns(command), Some(record)) = (&acme.challenge, &self.record) else { return Ok(()) };
         let command = [command.as_slice(), &[action.to_owned()], record].concat();
-        let ran = tokio::time::timeout(DNS_HOOK_TIMEOUT, run_program(&app.extras.dns_programs, &command, &[])).await;
+        let ran = tokio::time::timeout(DNS_HOOK_TIMEOUT, run_command(&app.extras.dns_programs, &command, &[])).await;
         ran.unwrap_or(Err(ExternalError::Slow))
     }
 }
@@ -119,6 +119,6 @@ fn renewal_time(chain: &str) -> Option<Timestamp> {
     let (_, pem) = x509_parser::pem::parse_x509_pem(chain.as_bytes()).ok()?;
     let validity = pem.parse_x509().ok()?.validity().clone();
     let begins = validity.not_before.timestamp();
-    let ends = validity.not_after.timestamp();
-    Some(Timestamp::from_millis(u64::try_from(begins + (ends - begins) * 2 / 3).ok()? * 1_000))
+    let shutdown_signal = validity.not_after.timestamp();
+    Some(Timestamp::from_millis(u64::try_from(begins + (shutdown_signal - begins) * 2 / 3).ok()? * 1_000))
 }

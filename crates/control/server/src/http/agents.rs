@@ -103,7 +103,7 @@ impl AgentClient {
 
     /// Makes the agent remove something. `time_limit` is the timeout.
     pub(crate) async fn delete(&self, path: &str, time_limit: Duration) -> Result<(), ApiError> {
-        self.ask(Method::DELETE, path, time_limit).await.map(drop)
+        self.call(Method::DELETE, path, time_limit).await.map(drop)
     }
 
     /// Opens a session with a replica. `body` goes on as long as the response does.
@@ -121,10 +121,10 @@ impl AgentClient {
     }
 
     async fn get(&self, path: &str, time_limit: Duration) -> Result<reqwest::Response, ApiError> {
-        self.ask(Method::GET, path, time_limit).await
+        self.call(Method::GET, path, time_limit).await
     }
 
-    async fn ask(&self, method: Method, path: &str, time_limit: Duration) -> Result<reqwest::Response, ApiError> {
+    async fn call(&self, method: Method, path: &str, time_limit: Duration) -> Result<reqwest::Response, ApiError> {
         self.send(method, path, reqwest::Body::default(), time_limit).await
     }
 

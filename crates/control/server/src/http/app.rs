@@ -82,7 +82,7 @@ pub(crate) struct App {
     pub(crate) apply_lock: Mutex<()>,
     /// Held while a status is computed and serialized.
     pub(crate) status_lock: Arc<Mutex<()>>,
-    /// Locked by the one request that may wait for the observations in [`App::look`].
+    /// Locked by the one request that may wait for the observations in [`App::inspect`].
     pub(crate) observation_lock: Mutex<()>,
     /// Locked while [`App::inspect_snapshot`] has a copy of the observations.
     pub(crate) snapshot_lock: Arc<Mutex<()>>,
@@ -110,7 +110,7 @@ pub(crate) struct App {
     /// The time of the last contact with another server as leader, in Unix milliseconds; 0 for never.
     pub(crate) last_leader_contact: AtomicU64,
     /// True when the server is shutting down. Long polls then return immediately.
-    pub(crate) ends: watch::Receiver<bool>,
+    pub(crate) shutdown_signal: watch::Receiver<bool>,
 }
 
 impl App {
@@ -168,7 +168,7 @@ impl App {
 
     /// Replicates the command of a request, and returns its outcome.
     pub(crate) async fn offer(&self, write: &Write, command: Command) -> Result<Applied, ApiError> {
-        let request = write.request(self.date().await);
+        let request = write.request(self.timestamp().await);
         let mut author = write.author();
         if let Some(author) = &mut author {
             let state = self.group.state().await;
@@ -195,21 +195,21 @@ impl App {
             let conditions = seen.node_conditions().all().iter();
             conditions.filter(|condition| matches!(condition.machine, Identity::Server(_))).cloned().collect()
         };
-        self.leader_state.look(of_servers).await.unwrap_or_default()
+        self.leader_state.inspect(of_servers).await.unwrap_or_default()
     }
 
     /// Returns the timestamp for a request that arrives now.
-    async fn date(&self) -> Timestamp {
+    async fn timestamp(&self) -> Timestamp {
         let now = self.clock.now();
         // If this server is not the leader, the command is rejected anyway.
         let Leader::Me(term) = *self.group.leader().borrow() else { return now };
-        let dates = || self.request_clock.lock();
-        let date = dates().date(term, now);
-        match date {
-            Some(date) => date,
+        let timestamps = || self.request_clock.lock();
+        let timestamp = timestamps().timestamp(term, now);
+        match timestamp {
+            Some(timestamp) => timestamp,
             None => {
                 let newest = self.group.state().await.requests.newest();
-                dates().begin(term, newest, now)
+                timestamps().begin(term, newest, now)
             }
         }
     }
@@ -252,15 +252,15 @@ impl App {
     }
 
     /// Computes something from the state and the observations of the nodes, which are `None` if this server is not the leader.
-    pub(crate) async fn look<T: Send + 'static>(
+    pub(crate) async fn inspect<T: Send + 'static>(
         &self,
         state: Arc<State>,
-        look: impl FnOnce(&State, Option<&Observations>) -> T + Send + 'static,
+        inspect: impl FnOnce(&State, Option<&Observations>) -> T + Send + 'static,
     ) -> Result<T, ApiError> {
         // Heartbeats need the same lock, and get it in the order of arrival. They must not wait behind hundreds of readers.
         let _guard = self.observation_lock.lock().await;
         let seen = self.leader_state.hold().await;
-        super::blocking::blocking(move || look(&state, seen.as_ref())).await
+        super::blocking::blocking(move || inspect(&state, seen.as_ref())).await
     }
 
     /// Does the same with a copy of the observations, for work that takes time for each replica. Heartbeats and decisions go on
@@ -268,13 +268,13 @@ impl App {
     pub(crate) async fn inspect_snapshot<T: Send + 'static>(
         &self,
         state: Arc<State>,
-        look: impl FnOnce(&State, Option<&Observations>) -> T + Send + 'static,
+        inspect: impl FnOnce(&State, Option<&Observations>) -> T + Send + 'static,
     ) -> Result<T, ApiError> {
         let turn = Arc::clone(&self.snapshot_lock).lock_owned().await;
-        let seen = self.look(Arc::clone(&state), |_, seen| seen.cloned()).await?;
+        let seen = self.inspect(Arc::clone(&state), |_, seen| seen.cloned()).await?;
         super::blocking::blocking(move || {
             let _guard = turn;
-            look(&state, seen.as_ref())
+            inspect(&state, seen.as_ref())
         })
         .await
     }

@@ -11,24 +11,24 @@ pub(crate) struct RequestClock {
 #[derive(Debug, Clone, Copy)]
 struct TermStart {
     term: u64,
-    date: Timestamp,
-    /// Time when `date` was given, by this server's clock.
+    timestamp: Timestamp,
+    /// Time when `timestamp` was given, by this server's clock.
     at: Timestamp,
 }
 
 impl RequestClock {
     /// Returns the timestamp for `now`, or `None` if none was issued in this term yet.
-    pub(crate) fn date(&self, term: u64, now: Timestamp) -> Option<Timestamp> {
+    pub(crate) fn timestamp(&self, term: u64, now: Timestamp) -> Option<Timestamp> {
         let begin = self.begin.filter(|begin| begin.term == term)?;
-        Some(begin.date + (now - begin.at))
+        Some(begin.timestamp + (now - begin.at))
     }
 
-    /// Like [`Self::date`], but starts a new term at `newest`, or at `now` if no request is recorded.
+    /// Like [`Self::timestamp`], but starts a new term at `newest`, or at `now` if no request is recorded.
     pub(crate) fn begin(&mut self, term: u64, newest: Option<Timestamp>, now: Timestamp) -> Timestamp {
-        self.date(term, now).unwrap_or_else(|| {
-            let date = newest.unwrap_or(now);
-            self.begin = Some(TermStart { term, date, at: now });
-            date
+        self.timestamp(term, now).unwrap_or_else(|| {
+            let timestamp = newest.unwrap_or(now);
+            self.begin = Some(TermStart { term, timestamp, at: now });
+            timestamp
         })
     }
 }
@@ -43,14 +43,14 @@ mod tests {
         let mut ahead = RequestClock::default();
         let at = Timestamp::from_millis;
         assert_eq!(first.begin(1, None, at(5_000)), at(5_000));
-        assert_eq!(first.date(1, at(7_000)), Some(at(7_000)));
+        assert_eq!(first.timestamp(1, at(7_000)), Some(at(7_000)));
         // The next leader's clock is an hour ahead, and it leads twice.
-        assert_eq!(ahead.date(2, at(3_607_000)), None);
+        assert_eq!(ahead.timestamp(2, at(3_607_000)), None);
         assert_eq!(ahead.begin(2, Some(at(7_000)), at(3_607_000)), at(7_000));
-        assert_eq!(ahead.date(2, at(3_608_000)), Some(at(8_000)));
+        assert_eq!(ahead.timestamp(2, at(3_608_000)), Some(at(8_000)));
         assert_eq!(ahead.begin(2, Some(at(0)), at(3_609_000)), at(9_000), "the term has begun");
         assert_eq!(first.begin(3, Some(at(9_000)), at(1_000)), at(9_000), "a clock that is behind");
-        assert_eq!(ahead.date(4, at(9_999_999)), None);
+        assert_eq!(ahead.timestamp(4, at(9_999_999)), None);
         assert_eq!(ahead.begin(4, Some(at(9_500)), at(9_999_999)), at(9_500));
     }
 }

@@ -52,7 +52,7 @@ const LIMITS: Limits = Limits {
     }),
 };
 
-/// Serves connections until `ends` is true and in-flight requests have completed. Connections use TLS with the identity in `keyring`, or
+/// Serves connections until `shutdown_signal` is true and in-flight requests have completed. Connections use TLS with the identity in `keyring`, or
 /// plain HTTP without one. With `token`, only requests that carry it are admitted. With `runtimes` (control and bulk), only Raft messages
 /// are handled on the current runtime.
 pub(crate) async fn serve(
@@ -60,14 +60,14 @@ pub(crate) async fn serve(
     keyring: Option<Keyring>,
     token: Option<LocalToken>,
     (router, runtimes): (Router, Option<[Handle; 2]>),
-    mut ends: watch::Receiver<bool>,
+    mut shutdown_signal: watch::Receiver<bool>,
 ) {
     let security = keyring.as_ref().map_or(Security::Plain, |keyring| Security::Rotating(keyring.server_configs()));
     let (control, bulk) = runtimes.map(|[control, bulk]| (control, bulk)).unzip();
     let host = Arc::new(RouterService { keyring, token, router, control, bulk, servers: Mutex::default() });
     icefield_listen::serve(listener, security, LIMITS, host, async {
         // If the sender was dropped, the server is stopping too.
-        drop(ends.wait_for(|ends| *ends).await);
+        drop(shutdown_signal.wait_for(|shutdown_signal| *shutdown_signal).await);
     })
     .await;
 }
@@ -217,9 +217,9 @@ mod tests {
         content.policy.revoked.revoke(removed.identity().clone(), removed.chain().starts());
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
-        let (_ending, ends) = watch::channel(false);
+        let (_ending, shutdown_signal) = watch::channel(false);
         let router = Router::new().route("/", get(is_unauthenticated));
-        let serving = tokio::spawn(serve(listener, Some(Keyring::new(content)), None, (router, None), ends));
+        let serving = tokio::spawn(serve(listener, Some(Keyring::new(content)), None, (router, None), shutdown_signal));
         for (credential, expected) in [(Some(other), "false"), (Some(removed), "true"), (None, "true")] {
             let keyring = Keyring::new(KeyringContent::new(Bundle::from(&authority), credential));
             let http = keyring.http(HttpOptions::default(), ExpectedPeer::Server);
@@ -237,8 +237,8 @@ mod tests {
         let router = Router::new().route("/panics", get(panics)).route("/works", get(|| async { "ok" }));
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let (shutting_down, ends) = watch::channel(false);
-        let serving = tokio::spawn(serve(listener, None, None, (router, None), ends));
+        let (shutting_down, shutdown_signal) = watch::channel(false);
+        let serving = tokio::spawn(serve(listener, None, None, (router, None), shutdown_signal));
         let http = icefield_client::Http::new(Default::default(), None).client();
         for _ in 0..3 {
             let response = http.get(format!("{url}/panics")).send().await.unwrap();

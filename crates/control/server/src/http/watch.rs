@@ -69,7 +69,7 @@ impl Watch {
         let mut changes = app.group.changes();
         let mut observation_changes = app.leader_state.observation_changes();
         let mut leader = app.group.leader();
-        let mut ends = app.ends.clone();
+        let mut shutdown_signal = app.shutdown_signal.clone();
         loop {
             changes.borrow_and_update();
             observation_changes.borrow_and_update();
@@ -82,7 +82,7 @@ impl Watch {
                 _ = leader.wait_for(|leader| !matches!(leader, Leader::Me(_))), if !self.stale => {
                     return Err(ApiError::not_leader());
                 }
-                _ = ends.wait_for(|ends| *ends) => return Err(ApiError::shutting_down()),
+                _ = shutdown_signal.wait_for(|shutdown_signal| *shutdown_signal) => return Err(ApiError::shutting_down()),
                 () = tokio::time::sleep_until(until) => return Ok(()),
             }
         }

@@ -52,7 +52,7 @@ fn key(state: &State, server: &str) -> Option<KeyPin> {
 }
 
 /// Keeps the membership list up to date. Returns when Raft shuts down.
-pub(crate) async fn keep(group: Arc<Group>, membership: watch::Sender<Option<Arc<Members>>>) {
+pub(crate) async fn maintain(group: Arc<Group>, membership: watch::Sender<Option<Arc<Members>>>) {
     let mut members = group.members();
     let mut state = group.changes();
     loop {
@@ -92,30 +92,30 @@ struct PeerResponses {
 }
 
 impl PeerReports {
-    fn heard(&self) -> MutexGuard<'_, PeerResponses> {
+    fn responses(&self) -> MutexGuard<'_, PeerResponses> {
         self.0.lock()
     }
 
     /// Stores the list of servers as of the change of members with this log index.
     fn record(&self, as_of: LogIndex, servers: Vec<KnownServer>) {
-        let mut heard = self.heard();
-        heard.as_of = as_of;
-        heard.servers = servers;
+        let mut responses = self.responses();
+        responses.as_of = as_of;
+        responses.servers = servers;
     }
 
     /// Returns the log index of the change of members that the stored list includes.
     fn as_of(&self) -> LogIndex {
-        self.heard().as_of
+        self.responses().as_of
     }
 
     /// Stores which servers did not respond.
-    fn miss(&self, unreachable: Vec<String>) {
-        self.heard().unreachable = unreachable;
+    fn set_unreachable(&self, unreachable: Vec<String>) {
+        self.responses().unreachable = unreachable;
     }
 
     /// Returns the unreachable servers that may explain why there is no leader.
     pub(crate) fn unreachable(&self) -> Vec<String> {
-        self.heard().unreachable.clone()
+        self.responses().unreachable.clone()
     }
 
     /// Returns true if `server`, whose certificate starts at `starts` and is for `key`, may send messages to this
@@ -137,8 +137,8 @@ impl PeerReports {
     /// Returns true if the others have said that the server with this name and key is a member. Once `group` has
     /// applied that change itself, only its own state counts.
     fn has(&self, group: &Group, name: &Name, key: Option<KeyPin>) -> bool {
-        let heard = self.heard();
-        !group.has_applied(heard.as_of)
-            && heard.servers.iter().any(|server| server.name == name.as_str() && server.key == key)
+        let responses = self.responses();
+        !group.has_applied(responses.as_of)
+            && responses.servers.iter().any(|server| server.name == name.as_str() && server.key == key)
     }
 }

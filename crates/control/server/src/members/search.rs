@@ -38,7 +38,7 @@ impl<A: ServerDiscovery> Search<A> {
             was_in_group |= self.group.is_member();
             match timeout(delay, leader.changed()).await {
                 Ok(Ok(())) => {
-                    self.peer_reports.miss(Vec::new());
+                    self.peer_reports.set_unreachable(Vec::new());
                     delay = Self::LEADERLESS_TIMEOUT;
                 }
                 Ok(Err(_)) => return,
@@ -79,7 +79,7 @@ impl<A: ServerDiscovery> Search<A> {
             }
         };
         let is_missed = |info: &&MemberInfo| !has_quorum && !answered.contains(&info.member.api);
-        self.peer_reports.miss(others.filter(is_missed).map(|info| info.member.name.clone()).collect());
+        self.peer_reports.set_unreachable(others.filter(is_missed).map(|info| info.member.name.clone()).collect());
         if servers.is_empty() {
             return;
         }

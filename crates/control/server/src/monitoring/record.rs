@@ -65,7 +65,7 @@ async fn record(
     let spec = Arc::clone(state.spec.as_ref()?);
     let status = app.status(Arc::clone(&state)).await.ok()?;
     app.monitoring.clock_skews.lock().retain(|node, _| state.nodes.get(node).is_some_and(|record| !record.lost));
-    let late = app.leader_state.look(|seen| seen.late_nodes(app.clock.now())).await.ok()?;
+    let late = app.leader_state.inspect(|seen| seen.late_nodes(app.clock.now())).await.ok()?;
     let declared = Arc::clone(&spec);
     let before = app.monitoring.latest();
     let own = Arc::clone(app);

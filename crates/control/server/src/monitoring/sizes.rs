@@ -41,7 +41,7 @@ pub(super) struct MeasuredUsage {
 
 impl MeasuredUsage {
     /// True if at least an hour of a `day` was measured. Less may cover only startup.
-    const fn is_proven(&self, day: u32) -> bool {
+    const fn has_enough_data(&self, day: u32) -> bool {
         self.measured >= day / 24
     }
 }
@@ -84,7 +84,7 @@ impl Monitoring {
     /// Returns the size of a service with `unit` beside its usage; `None` if it is fixed and there is nothing to propose yet.
     pub(crate) fn sizing(&self, state: &State, service: &ServiceName, unit: &Unit) -> Option<Sizing> {
         let known = self.uses.lock().get(service).copied();
-        let proven = known.filter(|known| known.is_proven(day_of(unit)));
+        let proven = known.filter(|known| known.has_enough_data(day_of(unit)));
         let sizing = (proven.is_some() || unit.autosize.is_some()).then(|| view::sizing(state, service, unit))?;
         Some(Sizing {
             used: known.map(|known| known.used),
@@ -160,7 +160,7 @@ async fn pass(app: &App) -> Option<()> {
         let mut loads = BTreeMap::new();
         for (day, services) in groups {
             let judged = evaluate(&state, (day, time), services);
-            let proven = judged.iter().filter(|(_, known)| known.is_proven(day));
+            let proven = judged.iter().filter(|(_, known)| known.has_enough_data(day));
             loads.extend(proven.map(|(name, known)| (name.clone(), known.load)));
             uses.extend(judged);
         }

@@ -117,11 +117,11 @@ impl Trace {
         let mut spans = Vec::new();
         let mut error = None;
         let mut sent = Instant::now();
-        while !open.is_empty() && !*app.ends.borrow() {
+        while !open.is_empty() && !*app.shutdown_signal.borrow() {
             let start = Instant::now();
             let names = open.keys().cloned().collect::<Vec<_>>();
             let looked =
-                app.look(app.group.state().await, move |state, seen| Some(view::services(state, seen?, &names)));
+                app.inspect(app.group.state().await, move |state, seen| Some(view::services(state, seen?, &names)));
             let Ok(Some(services)) = looked.await else {
                 error = Some("the leader changed; the rollout continues without this trace".into());
                 break;

@@ -210,7 +210,7 @@ impl PackageReplicator {
             return false;
         }
         let voters = self.group.member_infos().into_iter().filter(|info| info.votes).count();
-        let asked = self.others().filter(|info| info.votes).map(|info| self.ask(info, hash));
+        let asked = self.others().filter(|info| info.votes).map(|info| self.replicate_to(info, hash));
         let mut responses: FuturesUnordered<_> = asked.collect();
         let mut having = 1;
         while having <= voters / 2 {
@@ -223,7 +223,7 @@ impl PackageReplicator {
     }
 
     /// Asks another server to get a package, and returns true if it has it.
-    async fn ask(&self, info: MemberInfo, hash: PathHash) -> bool {
+    async fn replicate_to(&self, info: MemberInfo, hash: PathHash) -> bool {
         let url = format!("{}/v1/packages/{hash}.narinfo?stale=true&fetch=true", info.member.api);
         let response = self.http.client().get(url).timeout(Self::REPLICATION_TIMEOUT * 2).send().await;
         response.is_ok_and(|response| response.status().is_success())

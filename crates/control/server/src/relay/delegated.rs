@@ -17,7 +17,7 @@ pub(super) struct DelegatedNodes {
     /// The leader that has answered the last batch, and the time of that.
     accepted: Option<(Leader, Instant)>,
     /// The time between heartbeats and the lease, from the leader's last response.
-    every: Millis,
+    interval: Millis,
     lease: Millis,
     nodes: HashMap<Name, DelegatedNode>,
     /// The time of the last search for overdue nodes.
@@ -26,7 +26,7 @@ pub(super) struct DelegatedNodes {
 
 struct DelegatedNode {
     alive: Alive,
-    heard: Instant,
+    received: Instant,
     /// The time from which the leader is asked again.
     until: Instant,
     generation: GenerationNumber,
@@ -39,7 +39,7 @@ impl Default for DelegatedNodes {
         Self {
             session,
             accepted: None,
-            every: Millis::default(),
+            interval: Millis::default(),
             lease: Millis::default(),
             nodes: HashMap::new(),
             checked: None,
@@ -58,14 +58,14 @@ impl DelegatedNodes {
     }
 
     /// Records a keepalive and returns the cached response, unless `leader` has to issue a new one.
-    pub(super) fn hear(&mut self, node: &Name, alive: &Alive, leader: &Leader, now: Instant) -> Option<HeartbeatReply> {
+    pub(super) fn record_keepalive(&mut self, node: &Name, alive: &Alive, leader: &Leader, now: Instant) -> Option<HeartbeatReply> {
         // The agents of a server that cannot reach the leader must learn that in time to find another one.
         self.accepted.as_ref().filter(|(by, at)| by == leader && now - *at < self.lease.duration() / 8)?;
         let delegated = self.nodes.get_mut(node).filter(|delegated| delegated.alive == *alive && now < delegated.until)?;
-        delegated.heard = now;
+        delegated.received = now;
         Some(HeartbeatReply {
             generation: delegated.generation,
-            every: self.every,
+            interval: self.interval,
             lease: self.lease,
             fence: None,
             unknown: false,
@@ -80,12 +80,12 @@ impl DelegatedNodes {
 
     /// Returns the liveness report for the next batch, and ends the delegation of the overdue nodes in it.
     pub(super) fn liveness_report(&mut self, now: Instant) -> LivenessReport {
-        let allowed = self.every.duration() + Self::OVERDUE_AFTER;
+        let allowed = self.interval.duration() + Self::OVERDUE_AFTER;
         let mut overdue = Vec::new();
         if self.checked.is_none_or(|checked| now - checked >= super::LIVENESS_INTERVAL) {
             self.checked = Some(now);
-            let late = self.nodes.extract_if(|_, delegated| now - delegated.heard > allowed);
-            overdue.extend(late.map(|(node, delegated)| (node, Millis::from(now - delegated.heard))));
+            let late = self.nodes.extract_if(|_, delegated| now - delegated.received > allowed);
+            overdue.extend(late.map(|(node, delegated)| (node, Millis::from(now - delegated.received))));
         }
         LivenessReport { session: self.session, reported_within: (allowed + super::LIVENESS_INTERVAL).into(), overdue }
     }
@@ -102,14 +102,14 @@ impl DelegatedNodes {
             self.nodes.clear();
         }
         self.accepted = Some((leader, now));
-        for (((node, message), heard), response) in sent.into_iter().zip(&response.responses) {
+        for (((node, message), received), response) in sent.into_iter().zip(&response.responses) {
             match (message, response) {
                 (NodeMessage::Alive(alive), NodeResponse::Delegated(reply)) => {
-                    self.every = self.every.max(reply.interval);
+                    self.interval = self.interval.max(reply.interval);
                     self.lease = reply.lease;
                     let until = now + jitter(Self::REFRESH);
                     let watch = reply.watch.clone();
-                    self.nodes.insert(node, DelegatedNode { alive, heard, until, generation: reply.generation, watch });
+                    self.nodes.insert(node, DelegatedNode { alive, received, until, generation: reply.generation, watch });
                 }
                 _ => self.nodes.get_mut(&node).into_iter().for_each(|delegated| delegated.until = now),
             }
@@ -136,10 +136,10 @@ mod tests {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         delegated.accept(Leader::Me(1), vec![((node.clone(), NodeMessage::Alive(alive)), start)], &response, start);
-        assert_eq!(delegated.hear(&node, &alive, &Leader::Me(1), at(1)).unwrap().generation.get(), 4);
-        assert_eq!(delegated.hear(&node, &Alive { number: 4, ..alive }, &Leader::Me(1), at(1)), None);
-        assert_eq!(delegated.hear(&node, &alive, &Leader::Me(2), at(1)), None);
-        assert_eq!(delegated.hear(&node, &alive, &Leader::Me(1), at(5)), None, "the leader has been silent");
+        assert_eq!(delegated.record_keepalive(&node, &alive, &Leader::Me(1), at(1)).unwrap().generation.get(), 4);
+        assert_eq!(delegated.record_keepalive(&node, &Alive { number: 4, ..alive }, &Leader::Me(1), at(1)), None);
+        assert_eq!(delegated.record_keepalive(&node, &alive, &Leader::Me(2), at(1)), None);
+        assert_eq!(delegated.record_keepalive(&node, &alive, &Leader::Me(1), at(5)), None, "the leader has been silent");
         assert_eq!(delegated.liveness_report(at(11)).overdue, []);
         assert_eq!(delegated.liveness_report(at(12)).overdue, [(node, Millis::new(11_000))]);
         assert!(delegated.is_empty());

@@ -39,15 +39,15 @@ const MIN_INTERVAL: Duration = Duration::from_millis(10);
 impl EndpointFeed {
     /// Waits until the table has changes for `watch`, or its timeout expires.
     pub(crate) async fn watch(&self, app: &App, mut watch: EndpointWatch) -> Result<EncodedEndpointUpdate, ApiError> {
-        self.want(&*app.group.state().await, &mut watch);
+        self.subscribe(&*app.group.state().await, &mut watch);
         let watch = Arc::new(watch);
         let own = Arc::clone(&watch);
         let mut waiter = self.waiters.add((), move |table| table.has_news(&own));
         if !self.table.borrow().as_ref().is_some_and(|table| table.has_news(&watch)) {
-            let mut ends = app.ends.clone();
+            let mut shutdown_signal = app.shutdown_signal.clone();
             tokio::select! {
                 _ = timeout(watch.wait.duration().min(MAX_AGENT_WAIT), waiter.woken()) => {}
-                () = async { drop(ends.wait_for(|ends| *ends).await) } => return Err(ApiError::shutting_down()),
+                () = async { drop(shutdown_signal.wait_for(|shutdown_signal| *shutdown_signal).await) } => return Err(ApiError::shutting_down()),
             }
         }
         let table = self.table.borrow().clone().ok_or_else(|| ApiError::leaderless(&app.peer_reports.unreachable()))?;
@@ -55,7 +55,7 @@ impl EndpointFeed {
     }
 
     /// Subscribes the table to the services of `watch`. Unknown names are dropped.
-    fn want(&self, state: &State, watch: &mut EndpointWatch) {
+    fn subscribe(&self, state: &State, watch: &mut EndpointWatch) {
         let table = self.table.borrow();
         let is_listed = |service: &ServiceName| table.as_ref().is_some_and(|table| table.names().contains(service));
         watch.services.retain(|service, _| state.services.contains_key(service) || is_listed(service));
@@ -71,7 +71,7 @@ impl EndpointFeed {
     }
 
     /// Returns the services that requests have asked for recently, and drops the others from `table`.
-    fn still_wanted(&self, table: &mut EndpointTable) -> BTreeSet<ServiceName> {
+    fn active_subscriptions(&self, table: &mut EndpointTable) -> BTreeSet<ServiceName> {
         let mut wanted = self.wanted.lock();
         wanted.retain(|_, asked| asked.elapsed() < SUBSCRIPTION_TTL);
         if !table.is_on_demand() {
@@ -88,19 +88,19 @@ impl EndpointFeed {
         let started = Instant::now();
         self.table.send_replace(Some(table.clone()));
         let woken = self.waiters.wake(&(), table);
-        tokio::join!(rest_after(started.elapsed()), sleep(Duration::from_secs_f64(woken as f64 / MAX_RESPONSES_PER_SECOND)));
+        tokio::join!(throttle(started.elapsed()), sleep(Duration::from_secs_f64(woken as f64 / MAX_RESPONSES_PER_SECOND)));
     }
 }
 
 /// Keeps the table up to date from the first request on; never returns.
 #[tracing::instrument(name = "endpoint_cache", skip_all)]
-pub(super) async fn keep(app: Arc<App>) {
+pub(super) async fn maintain(app: Arc<App>) {
     app.relay.endpoints.lacking.notified().await;
     let mut leaders = app.group.leader();
     loop {
         let leader = leaders.borrow_and_update().clone();
         let table = app.relay.endpoints.table.borrow().clone().unwrap_or_default();
-        let keep = async {
+        let maintain = async {
             match &leader {
                 Leader::Me(_) => compute(&app, table).await,
                 Leader::Other(member) => copy(&app, member, table).await,
@@ -108,7 +108,7 @@ pub(super) async fn keep(app: Arc<App>) {
             }
         };
         tokio::select! {
-            () = keep => sleep(MIN_INTERVAL).await,
+            () = maintain => sleep(MIN_INTERVAL).await,
             changed = async { leaders.wait_for(|now| *now != leader).await.is_ok() } => if !changed { return },
         }
     }
@@ -119,7 +119,7 @@ async fn copy(app: &App, leader: &Member, mut table: EndpointTable) {
     let feed = &app.relay.endpoints;
     let client = Client::over(app.http.clone(), [leader.api.clone()]);
     loop {
-        let wanted = feed.still_wanted(&mut table);
+        let wanted = feed.active_subscriptions(&mut table);
         let watch = EndpointWatch { wait: Millis::new(30_000), ..table.watch(wanted) };
         tokio::select! {
             news = client.call(WatchEndpoints, [], &watch) => match news {
@@ -141,7 +141,7 @@ async fn copy(app: &App, leader: &Member, mut table: EndpointTable) {
 /// Computes the table until this server loses leadership.
 async fn compute(app: &Arc<App>, mut table: EndpointTable) {
     let feed = &app.relay.endpoints;
-    app.catalog_updater.hear().await;
+    app.catalog_updater.record_keepalive().await;
     let mut changes = app.group.changes();
     let mut observation_changes = app.leader_state.observation_changes();
     let mut before: Option<Arc<State>> = None;
@@ -160,7 +160,7 @@ async fn compute(app: &Arc<App>, mut table: EndpointTable) {
         let is_due = |table: &EndpointTable, service: &ServiceName| {
             table.get(service).is_none() || changed.as_ref().is_none_or(|changed| changed.contains(service))
         };
-        let due: Vec<_> = feed.still_wanted(&mut table).into_iter().filter(|service| is_due(&table, service)).collect();
+        let due: Vec<_> = feed.active_subscriptions(&mut table).into_iter().filter(|service| is_due(&table, service)).collect();
         // The observations are locked for a few services at a time, so that heartbeats are not starved.
         for some in due.chunks(16) {
             let some = some.to_vec();
@@ -190,7 +190,7 @@ async fn compute(app: &Arc<App>, mut table: EndpointTable) {
 }
 
 /// Sleeps to limit work that takes `took` to a fifth of the time. Changes in the meantime are coalesced.
-async fn rest_after(took: Duration) {
+async fn throttle(took: Duration) {
     if took > Duration::from_micros(500) {
         sleep(took * 4).await;
     }

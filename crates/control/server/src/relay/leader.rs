@@ -53,7 +53,7 @@ pub(crate) async fn leader_reply(app: &App, node: &Name, alive: Alive) -> Option
     if !matches!(*app.group.leader().borrow(), Leader::Me(_)) {
         return None;
     }
-    let mut seen = app.leader_state.try_hold()?;
+    let mut seen = app.leader_state.try_lock_observations()?;
     let seen = seen.as_mut()?;
     let intake = BatchContext::new(app, None).await;
     if every(seen, &intake.config) > intake.config.heartbeat || intake.state.has_singletons(node.as_str()) {

@@ -59,7 +59,7 @@ impl Relay {
         tasks.spawn_on(forward_leases(Arc::clone(app), http.clone()), &runtimes.control);
         tasks.spawn_on(forward_reports(Arc::clone(app), http), &runtimes.control);
         tasks.spawn_on(announce_configs(Arc::clone(app)), &runtimes.bulk);
-        tasks.spawn_on(endpoints::keep(Arc::clone(app)), &runtimes.bulk);
+        tasks.spawn_on(endpoints::maintain(Arc::clone(app)), &runtimes.bulk);
     }
 
     /// Returns the leader's response to a message of `bytes` bytes.
@@ -93,7 +93,7 @@ impl Relay {
         if !alive.quiet || state.unreachable.contains_key(node) || state.has_singletons(node.as_str()) {
             return None;
         }
-        let reply = self.delegated.lock().hear(node, alive, &app.group.leader().borrow(), Instant::now())?;
+        let reply = self.delegated.lock().record_keepalive(node, alive, &app.group.leader().borrow(), Instant::now())?;
         let servers = app.membership.borrow().as_ref().map(|membership| membership.revision);
         Some(HeartbeatReply {
             generation: reply.generation.max(record.generation),

@@ -8,4 +8,4 @@ mod key_file;
 mod store;
 
 pub(crate) use key_file::KeyFile;
-pub(crate) use store::{SecretStore, keep, member_names};
+pub(crate) use store::{SecretStore, maintain, member_names};

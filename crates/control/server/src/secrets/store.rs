@@ -126,7 +126,7 @@ fn due(state: &State, member_names: &BTreeSet<String>) -> Option<KeyTask> {
 /// Ensures, until cancelled, that this server has the cluster key. While this server is the leader, it also ensures that every other server
 /// of the group has the key and nobody else does.
 #[tracing::instrument(name = "cluster_key", skip_all)]
-pub(crate) async fn keep(group: Arc<Group>, vault: Arc<SecretStore>, http: Http, clock: Clock) {
+pub(crate) async fn maintain(group: Arc<Group>, vault: Arc<SecretStore>, http: Http, clock: Clock) {
     /// The delay after each round: changes within it are handled together.
     const MIN_INTERVAL: Duration = Duration::from_millis(200);
     let mut changes = group.changes();

@@ -37,7 +37,7 @@ fn a_stream_keeps_a_lease_and_goes_on_as_requests_when_its_server_ends() {
     let leader = group.leader();
     let node = Name::new("n1").unwrap();
     let follower = (leader + 1) % 3;
-    let client = group.client().staying().starting_with(follower);
+    let client = group.client().sticky().starting_with(follower);
     let (alive, mut stream) = group.block_on(async {
         group.client().apply(&request(0)).await.unwrap();
         let (alive, mut stream) = streaming(&client, &node, &heartbeat()).await;

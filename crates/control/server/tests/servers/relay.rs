@@ -12,7 +12,7 @@ use crate::harness::{Group, TIMEOUT, heartbeat, request, two_replicas_placed};
 
 /// Returns a client that keeps to a follower, once all servers answer agents themselves.
 fn follower(group: &Group) -> Client {
-    let client = group.client_of((group.leader() + 1) % 3).staying();
+    let client = group.client_of((group.leader() + 1) % 3).sticky();
     let started = Instant::now();
     while group
         .block_on(client.call(

@@ -41,7 +41,7 @@ pub struct JoinTokenRequest {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pool: Option<PoolLimit>,
     /// The token's TTL.
-    pub valid: Millis,
+    pub ttl: Millis,
 }
 
 /// The pool that a join token is for, and the number of machines that may join with it.

@@ -34,7 +34,7 @@ pub struct UserTokenRequest {
     pub namespaces: BTreeSet<Name>,
     /// The token's TTL; 90 days if absent.
     #[serde(default)]
-    pub valid: Option<Validity>,
+    pub ttl: Option<Validity>,
     /// The keys with which the user may push by SSH, as long as the user has a valid token.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub ssh_keys: BTreeSet<SshKey>,
@@ -58,7 +58,7 @@ pub struct UserTokenRotation {
     pub overlap: Millis,
     /// The new token's TTL; 90 days if absent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub valid: Option<Validity>,
+    pub ttl: Option<Validity>,
 }
 
 /// Gives an admin a new token, authorised by a server's certificate. This is for an operator on the server's own

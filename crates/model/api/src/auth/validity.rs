@@ -18,7 +18,7 @@ impl Validity {
     const FOREVER: &'static str = "forever";
 
     /// Returns the time when a token that is created at `now` expires; `None` for never.
-    pub fn ends(self, now: Timestamp) -> Option<Timestamp> {
+    pub fn expires(self, now: Timestamp) -> Option<Timestamp> {
         match self {
             Self::For(time) => Some(now + time),
             Self::Forever => None,
@@ -97,7 +97,7 @@ mod tests {
         assert_eq!(read("60"), Ok(Validity::For(Millis::new(60_000))));
         assert!(read("\"for ever\"").unwrap_err().contains("duration"));
         let now = Timestamp::from_millis(1_000);
-        let ends = Timestamp::from_millis(7_776_001_000);
-        assert_eq!((Validity::default().ends(now), Validity::Forever.ends(now)), (Some(ends), None));
+        let expires = Timestamp::from_millis(7_776_001_000);
+        assert_eq!((Validity::default().expires(now), Validity::Forever.expires(now)), (Some(expires), None));
     }
 }

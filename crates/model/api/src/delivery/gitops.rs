@@ -18,7 +18,7 @@ pub struct GitopsSource {
     #[serde(default)]
     pub directory: String,
     /// The polling interval.
-    pub every: Millis,
+    pub interval: Millis,
     /// True to revert drift automatically (self-heal). Otherwise drift is only reported.
     pub heal: bool,
     /// The public keys of SSH or OpenPGP, one of which must have signed each new commit. Without any, no signature is needed.

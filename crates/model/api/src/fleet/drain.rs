@@ -70,7 +70,7 @@ pub enum DrainOutcome {
         obstacles: Vec<Exclusion>,
     },
     /// It is a job attempt, and runs to completion.
-    Ends,
+    Completes,
 }
 
 /// The reason why a replica is pinned to its node.

@@ -259,7 +259,7 @@ pub struct HeartbeatReply {
     /// The number of the node's newest generation; 0 for none.
     pub generation: GenerationNumber,
     /// The heartbeat interval.
-    pub every: Millis,
+    pub interval: Millis,
     /// The node's lease: it may be declared lost if no heartbeat comes for this time.
     pub lease: Millis,
     /// The fencing lease: the time for which the node may run its singletons, counted from when the heartbeat was sent. If absent, the

@@ -30,7 +30,7 @@ pub enum NodeConditionKind {
     /// The certificate expires soon, because automatic renewal has not happened.
     CertificateExpiring {
         /// The time when the certificate expires, in Unix milliseconds.
-        ends: Timestamp,
+        expires: Timestamp,
     },
     /// The node's clock drifts relative to its server's. At 20,000 parts per million, leases are no longer safe.
     RunawayClock {

@@ -28,9 +28,9 @@ pub struct EndpointChanges {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<Name>,
     /// The cursor to send with the next request, to get only later changes.
-    pub mark: EndpointCursor,
+    pub cursor: EndpointCursor,
     /// True for a full snapshot, in which unlisted services do not exist. False for a delta.
-    pub whole: bool,
+    pub full: bool,
     /// The endpoints, by service.
     pub services: BTreeMap<ServiceName, Vec<Endpoint>>,
     /// The services that no longer exist.

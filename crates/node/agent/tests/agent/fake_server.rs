@@ -24,7 +24,7 @@ pub(crate) struct FakeServer {
     heartbeat: watch::Sender<Option<Heartbeat>>,
     endpoints: Arc<Mutex<BTreeMap<ServiceName, Endpoints>>>,
     fence: watch::Sender<Option<Millis>>,
-    every: watch::Sender<Millis>,
+    interval: watch::Sender<Millis>,
     /// Set when the agent has asked for a stream of heartbeats, which it is refused.
     asked_for_stream: watch::Sender<bool>,
     serving: Arc<JoinHandle<()>>,
@@ -44,9 +44,9 @@ impl FakeServer {
         let heartbeat = watch::Sender::new(None);
         let endpoints = Arc::default();
         let fence = watch::Sender::new(None);
-        let every = watch::Sender::new(Millis::new(100));
+        let interval = watch::Sender::new(Millis::new(100));
         let asked_for_stream = watch::Sender::new(false);
-        let state = (generation.clone(), heartbeat.clone(), Arc::clone(&endpoints), fence.clone(), every.clone());
+        let state = (generation.clone(), heartbeat.clone(), Arc::clone(&endpoints), fence.clone(), interval.clone());
         let asked = asked_for_stream.clone();
         let refuse_stream = async move || {
             asked.send_replace(true);
@@ -59,7 +59,7 @@ impl FakeServer {
             .route("/v1/nodes/n1/alive/stream", post(refuse_stream))
             .with_state(state);
         let serving = Arc::new(tokio::spawn(async move { axum::serve(listener, router).await.unwrap() }));
-        Self { url, generation, heartbeat, endpoints, fence, every, asked_for_stream, serving }
+        Self { url, generation, heartbeat, endpoints, fence, interval, asked_for_stream, serving }
     }
 
     /// Stops answering all requests.
@@ -77,8 +77,8 @@ impl FakeServer {
     }
 
     /// Sets the time between heartbeats.
-    pub(crate) fn set_interval(&self, every: Millis) {
-        self.every.send_replace(every);
+    pub(crate) fn set_interval(&self, interval: Millis) {
+        self.interval.send_replace(interval);
     }
 
     pub(crate) fn was_asked_for_stream(&self) -> bool {
@@ -138,7 +138,7 @@ async fn alive(State(shared): State<Shared>, Json(alive): Json<Alive>) -> Json<H
 }
 
 fn reply(
-    (generation, _, endpoints, fence, every): &Shared,
+    (generation, _, endpoints, fence, interval): &Shared,
     known: &EndpointRevisions,
     unknown: bool,
 ) -> HeartbeatReply {
@@ -146,14 +146,14 @@ fn reply(
     let updates =
         all.filter(|(service, endpoints)| known.get(service).is_some_and(|has| *has != Some(endpoints.revision)));
     let generation = generation.borrow().as_ref().map_or(GenerationNumber::NONE, |generation| generation.number);
-    let every = *every.borrow();
-    let lease = every * 10;
+    let interval = *interval.borrow();
+    let lease = interval * 10;
     HeartbeatReply {
         watch: None,
         time: None,
         leader: None,
         generation,
-        every,
+        interval,
         lease,
         fence: *fence.borrow(),
         unknown,

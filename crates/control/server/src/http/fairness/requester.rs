@@ -10,7 +10,7 @@ use icefield_spec::Name;
 use crate::http::app::App;
 use crate::http::auth::guard::{original_sender, token};
 use crate::http::error::ApiError;
-use crate::http::limits::PROOF;
+use crate::http::limits::AUTHENTICATION_TIMEOUT;
 
 /// The client that is charged for a request, as clients share a server's capacity.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -53,7 +53,7 @@ impl Requester {
             Self::Unauthenticated(_) => return Ok(()),
         };
         kept.map_err(|full| {
-            let seconds = PROOF.as_secs();
+            let seconds = AUTHENTICATION_TIMEOUT.as_secs();
             ApiError::overloaded(format!("{} connections are open; this one closes within {seconds} seconds", full.slots))
         })
     }

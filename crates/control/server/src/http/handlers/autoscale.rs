@@ -9,7 +9,7 @@ use icefield_api::{ErrorCode, Forecast, Replay};
 use icefield_spec::{Service, ServiceName};
 use serde::Deserialize;
 
-use super::rollouts::absent;
+use super::rollouts::not_found;
 use crate::http::app::App;
 use crate::http::auth::sender::Sender;
 use crate::http::error::ApiError;
@@ -26,7 +26,7 @@ struct ReplayQuery {
 async fn declared(app: &App, sender: &Sender, written: &str) -> Result<(ServiceName, Service), ApiError> {
     let state = app.state().await?;
     let name = readable(&state, written, sender)?;
-    let service = state.spec.as_ref().and_then(|spec| spec.services.get(&name)).ok_or_else(|| absent(&name))?;
+    let service = state.spec.as_ref().and_then(|spec| spec.services.get(&name)).ok_or_else(|| not_found(&name))?;
     if service.daemon {
         let message = format!("{name} is a daemon, which runs one replica on every eligible node");
         return Err(ApiError::new(ErrorCode::Conflict, message));

@@ -34,14 +34,14 @@ pub(crate) async fn control(
     let action = body.parse().await?;
     let prepare = async |state: Arc<icefield_cluster::State>| match state.bases.contains_key(&base) {
         true => {
-            let step = app.leader_state.look(|seen| view::base_step(&state, seen, &base, action)).await?;
+            let step = app.leader_state.inspect(|seen| view::base_step(&state, seen, &base, action)).await?;
             Ok(Command::Base { at: app.clock.now(), base: base.clone(), to: None, seen: None, step })
         }
         false => Err(not_found(&base)),
     };
     app.prepare_change(&write, prepare).await?;
     let state = app.group.state().await;
-    let status = app.leader_state.look(|seen| view::base_status(&state, seen, &base)).await?;
+    let status = app.leader_state.inspect(|seen| view::base_status(&state, seen, &base)).await?;
     let status = status.ok_or_else(|| not_found(&base))?;
     Ok(Json(BaseRolloutResponse { schema: SCHEMA, base, rollout: status.rollout }))
 }

@@ -50,7 +50,7 @@ pub(crate) async fn peers(
     let order = match recent {
         Some(order) => order,
         None => {
-            let order = Arc::new(app.leader_state.look(|seen| ClosureDistribution::new(&state, seen, &hash)).await?);
+            let order = Arc::new(app.leader_state.inspect(|seen| ClosureDistribution::new(&state, seen, &hash)).await?);
             let kept = DistributionOrder { made_at: now, version: state.version, distribution: Arc::clone(&order) };
             app.distribution_orders.lock().insert(hash, kept);
             order

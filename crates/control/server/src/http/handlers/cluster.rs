@@ -20,7 +20,7 @@ pub(crate) async fn status(State(app): State<Arc<App>>, sender: Sender, uri: Uri
     Read::new(&app, watch.stale).await?;
     let index = || async {
         let state = app.group.state().await;
-        match app.leader_state.look(|seen| view::status_index(&state, seen)).await {
+        match app.leader_state.inspect(|seen| view::status_index(&state, seen)).await {
             Err(_) if watch.stale => Ok(state.version.get()),
             index => Ok(index?),
         }
@@ -29,13 +29,13 @@ pub(crate) async fn status(State(app): State<Arc<App>>, sender: Sender, uri: Uri
     let read = Read::after_wait(&app, watch.stale).await;
     let servers = app.servers();
     let stale = read.stale;
-    let look = move |state: &_, seen: Option<&_>| match seen {
+    let inspect = move |state: &_, seen: Option<&_>| match seen {
         Some(seen) => Some(Status { stale, ..view::status(state, seen, servers) }),
         None => stale.map(|stale| view::stale_status(state, servers, stale)),
     };
     // A status has a row for each replica, so writing it takes long, and each one that is not written yet holds much memory.
     let turn = Arc::clone(&app.status_lock).lock_owned().await;
-    let mut status = app.inspect_snapshot(Arc::clone(&read.state), look).await?.ok_or_else(ApiError::not_leader)?;
+    let mut status = app.inspect_snapshot(Arc::clone(&read.state), inspect).await?.ok_or_else(ApiError::not_leader)?;
     blocking(move || {
         let _guard = turn;
         sender.scope(&read.state).restrict_status(&mut status);

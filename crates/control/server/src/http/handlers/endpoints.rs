@@ -44,8 +44,8 @@ pub(crate) async fn of_service(
     }
     // A request that does not wait gets the current endpoints, not those that were last sent to watches.
     let index = app.catalog_updater.subscribe().borrow().as_ref().and_then(|catalog| catalog.index_of(service.as_str()));
-    let look = move |state: &_, seen: Option<&_>| seen.map(|seen| view::endpoints(state, seen, &service));
-    match app.look(Arc::clone(&read.state), look).await? {
+    let inspect = move |state: &_, seen: Option<&_>| seen.map(|seen| view::endpoints(state, seen, &service));
+    match app.inspect(Arc::clone(&read.state), inspect).await? {
         Some(endpoints) => Ok(read.respond(ServiceEndpoints { index: index.unwrap_or(0), endpoints })),
         None if read.stale.is_some() => {
             let message = "only the leader knows which replicas are healthy; retry without stale=true";
@@ -95,7 +95,7 @@ async fn until(
     let until = Instant::now() + longest;
     let mut catalogs = app.catalog_updater.subscribe();
     let mut leader = app.group.leader();
-    let mut ends = app.ends.clone();
+    let mut shutdown_signal = app.shutdown_signal.clone();
     loop {
         let catalog = catalogs.borrow_and_update().clone();
         let deadline = match catalog {
@@ -107,7 +107,7 @@ async fn until(
         tokio::select! {
             _ = catalogs.changed() => {}
             _ = leader.wait_for(|leader| !matches!(leader, Leader::Me(_))) => return Err(ApiError::not_leader()),
-            _ = ends.wait_for(|ends| *ends) => return Err(ApiError::shutting_down()),
+            _ = shutdown_signal.wait_for(|shutdown_signal| *shutdown_signal) => return Err(ApiError::shutting_down()),
             () = tokio::time::sleep_until(deadline) => {}
         }
     }

@@ -68,7 +68,7 @@ pub(crate) async fn stream(
     body: Body,
 ) -> Result<Response, ApiError> {
     let node = name(&node)?;
-    let mut ends = app.ends.clone();
+    let mut shutdown_signal = app.shutdown_signal.clone();
     let place = app.open_streams.take(node.clone());
     let mut heartbeats = StreamedHeartbeats {
         node,
@@ -82,7 +82,7 @@ pub(crate) async fn stream(
     let rest = unfold(heartbeats, async |mut heartbeats| Some((heartbeats.respond_to_next().await.ok()??, heartbeats)));
     let end = async move {
         tokio::select! {
-            _ = ends.wait_for(|ends| *ends) => {}
+            _ = shutdown_signal.wait_for(|shutdown_signal| *shutdown_signal) => {}
             () = place.lost() => {}
         }
     };

@@ -21,7 +21,7 @@ pub(crate) async fn list(
     uri: Uri,
 ) -> Result<ReadResponse<Jobs>, ApiError> {
     let read = Read::of(&app, &uri).await?;
-    let jobs = app.leader_state.look(|seen| view::job_statuses(&read.state, Some(seen))).await;
+    let jobs = app.leader_state.inspect(|seen| view::job_statuses(&read.state, Some(seen))).await;
     let mut jobs = jobs.unwrap_or_else(|_| view::job_statuses(&read.state, None));
     jobs.retain(|job| sender.scope(&read.state).has(&job.name));
     Ok(read.respond(Jobs { schema: SCHEMA, jobs, stale: read.stale }))

@@ -55,7 +55,7 @@ impl LiveView {
         let start = Instant::now();
         let state = app.group.state().await;
         let latest = app.monitoring.latest();
-        let index = app.leader_state.look(|seen| view::status_index(&state, seen)).await?;
+        let index = app.leader_state.inspect(|seen| view::status_index(&state, seen)).await?;
         let view = match made.take() {
             Some(CachedView { view, from, .. }) if from.0 == index && Arc::ptr_eq(&from.1, &latest) => view,
             _ => {
@@ -172,7 +172,7 @@ pub(crate) async fn follow(State(app): State<Arc<App>>, sender: Sender) -> Resul
         let sender = sender.clone();
         async move {
             let start = Instant::now();
-            while !*app.ends.borrow() {
+            while !*app.shutdown_signal.borrow() {
                 let newest = app.live.newest(&app).await.ok()?;
                 if !sent.as_ref().is_some_and(|sent| Arc::ptr_eq(sent, &newest)) {
                     let state = app.group.state().await;
@@ -206,7 +206,7 @@ pub(crate) async fn service(
     let record = state.services.get(&name).ok_or_else(|| ApiError::not_found(format!("service {name} not found")))?;
     let units = record.units.iter().map(|(revision, planned)| (*revision, Arc::clone(&planned.unit))).collect();
     let update = state.spec.as_ref().and_then(|spec| spec.services.get(&name)).map(|service| service.update.clone());
-    let status = app.look(state, move |state, seen| view::services(state, seen?, [&name]).pop()).await?;
+    let status = app.inspect(state, move |state, seen| view::services(state, seen?, [&name]).pop()).await?;
     Ok(Json(ServiceDetail { status: status.ok_or_else(ApiError::not_leader)?, units, update }))
 }
 
@@ -219,7 +219,7 @@ pub(crate) async fn node_replicas(
     let node = crate::http::app::name(&node)?;
     let state = app.state().await?;
     let replicas =
-        app.look(Arc::clone(&state), move |state, seen| Some(view::replicas_on(state, seen?, &node))).await?;
+        app.inspect(Arc::clone(&state), move |state, seen| Some(view::replicas_on(state, seen?, &node))).await?;
     let mut replicas = replicas.ok_or_else(ApiError::not_leader)?;
     replicas.retain(|(service, _)| sender.scope(&state).has(service));
     Ok(Json(NodeReplicas { replicas }))

@@ -37,7 +37,7 @@ pub(crate) async fn node(
     };
     app.prepare_change(&write, prepare).await?;
     let state = app.group.state().await;
-    let status = app.leader_state.look(|seen| view::node_status(&state, seen, &node)).await?;
+    let status = app.leader_state.inspect(|seen| view::node_status(&state, seen, &node)).await?;
     // Nothing is left of a node that was removed before its agent was first heard from.
     Ok(Json(status.unwrap_or_else(|| view::unseen_node(&node))))
 }
@@ -58,10 +58,10 @@ pub(crate) async fn drain(
     let state = app.state().await?;
     let now = app.clock.now();
     let not_found = not_found(&node);
-    let look = move |state: &icefield_cluster::State, seen: Option<&Observations>| {
+    let inspect = move |state: &icefield_cluster::State, seen: Option<&Observations>| {
         seen.map(|seen| view::drain_report(state, seen, &node, now))
     };
-    let report = app.look(state, look).await?.ok_or_else(ApiError::not_leader)?;
+    let report = app.inspect(state, inspect).await?.ok_or_else(ApiError::not_leader)?;
     report.map(Json).ok_or(not_found)
 }
 
@@ -152,10 +152,10 @@ async fn await_config(app: &App, node: &Name, after: u64, longest: Duration) -> 
     let own = node.clone();
     let mut waiter = app.relay.plans.add(node.clone(), move |state| offered(state, &own) > after);
     if offered(&*app.group.state().await, node) <= after {
-        let mut ends = app.ends.clone();
+        let mut shutdown_signal = app.shutdown_signal.clone();
         tokio::select! {
             _ = tokio::time::timeout(longest, waiter.woken()) => {}
-            () = async { drop(ends.wait_for(|ends| *ends).await) } => return Err(ApiError::shutting_down()),
+            () = async { drop(shutdown_signal.wait_for(|shutdown_signal| *shutdown_signal).await) } => return Err(ApiError::shutting_down()),
         }
     }
     let state = app.group.state().await;

@@ -22,7 +22,7 @@ use crate::http::write::JsonWrite;
 use crate::monitoring;
 
 /// Searches for a better layout.
-pub(crate) async fn look(
+pub(crate) async fn propose(
     State(app): State<Arc<App>>,
     body: JsonBody<RebalanceRequest>,
 ) -> Result<Json<RebalanceProposal>, ApiError> {
@@ -50,14 +50,14 @@ pub(crate) async fn search(
     };
     let state = app.state().await?;
     let outlook = monitoring::outlook(app, &state, ahead).await?;
-    let ends = app.ends.clone();
+    let shutdown_signal = app.shutdown_signal.clone();
     let start = Instant::now();
     let time = Duration::from_secs(seconds);
     let proposal = blocking(move || {
         // The lock is held until the search has ended, even if the client has gone.
         let _search_lock = search_lock;
         let spent = || start.elapsed().as_secs_f64() / time.as_secs_f64();
-        let stop = || *ends.borrow() || start.elapsed() >= time;
+        let stop = || *shutdown_signal.borrow() || start.elapsed() >= time;
         let solvers = solvers(solver.unwrap_or_default());
         propose(&state, &Search { solvers, forecasts: &outlook, moves, threads, stop: &stop, spent: &spent })
     });

@@ -46,7 +46,7 @@ pub(crate) async fn control(
     };
     app.prepare_change(&write, prepare).await?;
     let state = app.group.state().await;
-    let rollout = app.leader_state.look(|seen| view::rollout_status(&state, seen, &service)).await?;
+    let rollout = app.leader_state.inspect(|seen| view::rollout_status(&state, seen, &service)).await?;
     let rollout = rollout.ok_or_else(|| not_found(&service))?;
     Ok(Json(RolloutResponse { schema: SCHEMA, service, rollout }))
 }

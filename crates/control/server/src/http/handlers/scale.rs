@@ -6,7 +6,7 @@ use icefield_api::{SCHEMA, ScaleRequest, ScaleResponse};
 use icefield_cluster::access::check_admission;
 use icefield_cluster::{Command, view};
 
-use super::rollouts::absent;
+use super::rollouts::not_found;
 use super::specs::{invalid, unplaced};
 use crate::http::app::App;
 use crate::http::error::ApiError;
@@ -25,7 +25,7 @@ pub(crate) async fn scale(
     let service = named(&*app.state().await?, &service, &namespaces)?;
     let prepare = async |state: Arc<icefield_cluster::State>| {
         if !state.spec.as_ref().is_some_and(|spec| spec.services.contains_key(&service)) {
-            return Err(absent(&service));
+            return Err(not_found(&service));
         }
         let next = state.scaled_spec(&service, replicas)?;
         // A reference that dangles already must not keep the service from scaling.
@@ -45,7 +45,7 @@ pub(crate) async fn scale(
     };
     app.prepare_change(&write, prepare).await?;
     let state = app.group.state().await;
-    let declared = state.spec.as_ref().and_then(|spec| spec.services.get(&service)).ok_or_else(|| absent(&service))?;
+    let declared = state.spec.as_ref().and_then(|spec| spec.services.get(&service)).ok_or_else(|| not_found(&service))?;
     let scale = state.scales.get(&service).cloned();
     Ok(Json(ScaleResponse { schema: SCHEMA, replicas: declared.replicas, service, scale }))
 }

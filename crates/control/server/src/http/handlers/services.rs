@@ -95,8 +95,8 @@ pub(crate) async fn archived_logs(
 ) -> Result<Json<ArchivedLogs>, ApiError> {
     let state = app.state().await?;
     let service = readable(&state, &service, &sender)?;
-    let look = move |state: &icefield_cluster::State, seen: Option<&Observations>| {
+    let inspect = move |state: &icefield_cluster::State, seen: Option<&Observations>| {
         seen.map(|seen| view::archived_logs(state, seen, &service))
     };
-    app.look(state, look).await?.map(Json).ok_or_else(ApiError::not_leader)
+    app.inspect(state, inspect).await?.map(Json).ok_or_else(ApiError::not_leader)
 }

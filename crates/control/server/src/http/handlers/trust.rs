@@ -77,7 +77,7 @@ pub(crate) async fn create_join_token(
     State(app): State<Arc<App>>,
     JsonWrite(write, body): JsonWrite<JoinTokenRequest>,
 ) -> Result<Json<JoinTokens>, ApiError> {
-    let JoinTokenRequest { id, hash, role, name, pool, valid } = body.parse().await?;
+    let JoinTokenRequest { id, hash, role, name, pool, ttl } = body.parse().await?;
     if let Some(pool) = &pool {
         if role != JoinRole::Node || name.is_some() || pool.limit == 0 {
             return Err(ApiError::invalid("a pool token must allow at least one node and cannot be bound to a node name"));
@@ -86,7 +86,7 @@ pub(crate) async fn create_join_token(
             return Err(Rejection::from(TrustRejection::NoPool(pool.name.clone())).into());
         }
     }
-    let expires = app.clock.now() + valid;
+    let expires = app.clock.now() + ttl;
     let record = JoinRecord {
         hash,
         role,
@@ -122,11 +122,11 @@ pub(crate) async fn create_token(
     State(app): State<Arc<App>>,
     JsonWrite(write, body): JsonWrite<UserTokenRequest>,
 ) -> Result<Json<UserTokens>, ApiError> {
-    let UserTokenRequest { name, token, role, namespaces, valid, ssh_keys } = body.parse().await?;
+    let UserTokenRequest { name, token, role, namespaces, ttl, ssh_keys } = body.parse().await?;
     let state = app.state().await?;
     namespaces.iter().try_for_each(|team| check_new_team(&state, team))?;
     let now = app.clock.now();
-    let secret = Secret::new(token, valid.unwrap_or_default().ends(now));
+    let secret = Secret::new(token, ttl.unwrap_or_default().expires(now));
     let record = UserRecord {
         role,
         namespaces,
@@ -145,8 +145,8 @@ pub(crate) async fn rotate_token(
     Path(user): Path<String>,
     JsonWrite(write, body): JsonWrite<UserTokenRotation>,
 ) -> Result<Json<UserTokens>, ApiError> {
-    let UserTokenRotation { token, overlap, valid } = body.parse().await?;
-    let token = Secret::new(token, valid.unwrap_or_default().ends(app.clock.now()));
+    let UserTokenRotation { token, overlap, ttl } = body.parse().await?;
+    let token = Secret::new(token, ttl.unwrap_or_default().expires(app.clock.now()));
     let step = TrustStep::RotateUser { name: name(&user)?, token, overlap };
     change_trust(&app, &write, step).await?;
     Ok(Json(all_tokens(&app, &*app.group.state().await)))
@@ -171,7 +171,7 @@ pub(crate) async fn admin_token(
 ) -> Result<Json<Done>, ApiError> {
     let AdminTokenRequest { name, token } = body.parse().await?;
     let at = app.clock.now();
-    let token = Secret::new(token, Validity::default().ends(at));
+    let token = Secret::new(token, Validity::default().expires(at));
     let prepare = async |state: Arc<Agreed>| {
         let step = match state.trust.users.get(&name) {
             None => {

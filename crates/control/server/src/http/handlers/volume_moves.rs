@@ -63,9 +63,9 @@ async fn check(app: &Arc<App>, owner: &VolumeOwner, node: &Name) -> Result<Volum
     let state = app.state().await?;
     let whose = owner.clone();
     let to = node.clone();
-    let look =
+    let inspect =
         move |state: &icefield_cluster::State, _: Option<&Observations>| view::movable_volumes(state, &whose, &to);
-    let MovableVolumes { replica, from, ids } = app.look(Arc::clone(&state), look).await?.map_err(ApiError::from)?;
+    let MovableVolumes { replica, from, ids } = app.inspect(Arc::clone(&state), inspect).await?.map_err(ApiError::from)?;
     let measure = async |node: &Name| {
         let mut total = VolumeSize { size: Bytes::default(), free: Bytes::default() };
         for id in &ids {

@@ -24,7 +24,7 @@ pub(crate) async fn list(
     uri: Uri,
 ) -> Result<ReadResponse<Volumes>, ApiError> {
     let read = Read::of(&app, &uri).await?;
-    let volumes = app.leader_state.look(|seen| view::volumes(&read.state, Some(seen))).await;
+    let volumes = app.leader_state.inspect(|seen| view::volumes(&read.state, Some(seen))).await;
     let mut volumes = volumes.unwrap_or_else(|_| view::volumes(&read.state, None));
     volumes.volumes.retain(|volume| sender.scope(&read.state).has(&volume.owner.service));
     Ok(read.respond(Volumes { stale: read.stale, ..volumes }))
@@ -58,7 +58,7 @@ pub(crate) async fn detach(
 /// Ends the recovery after a restore, whatever still differs.
 pub(crate) async fn resume(State(app): State<Arc<App>>, write: Write) -> Result<Json<Volumes>, ApiError> {
     let state = app.state().await?;
-    let differences = app.leader_state.look(|seen| differences(&state, seen)).await?;
+    let differences = app.leader_state.inspect(|seen| differences(&state, seen)).await?;
     let unplanned = differences.into_iter().filter_map(|difference| match difference {
         Difference::Unplanned(replica, node) => Some((replica, node)),
         _ => None,

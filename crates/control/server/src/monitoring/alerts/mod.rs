@@ -60,7 +60,7 @@ pub(super) async fn notify(app: &Arc<App>) {
             && let Ok(state) = app.state().await
             && let Ok(status) = app.status(state).await
         {
-            let is_measured = app.leader_state.look(|seen| seen.has_findings(FindingSource::Metrics)).await == Ok(true);
+            let is_measured = app.leader_state.inspect(|seen| seen.has_findings(FindingSource::Metrics)).await == Ok(true);
             debounce.update(status.conditions, is_measured, Instant::now());
             firing.send_replace(debounce.firing());
         }

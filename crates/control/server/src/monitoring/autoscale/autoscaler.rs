@@ -32,12 +32,12 @@ pub(crate) struct Autoscaler {
     /// The number of steps in a row in which its last replicas had no node.
     unplaced: u32,
     /// The highest replica count that could be placed, and the time when that was observed.
-    room: Option<(u32, u32)>,
+    replica_cap: Option<(u32, u32)>,
 }
 
 impl Autoscaler {
     pub(super) fn new(service: &Service, auto: &Autoscale) -> Self {
-        let (meter, scaler, lessons, learned, need, proposed, blocker, reported, advised, unplaced, room) =
+        let (meter, scaler, lessons, learned, need, proposed, blocker, reported, advised, unplaced, replica_cap) =
             Default::default();
         Self {
             auto: auto.clone(),
@@ -52,7 +52,7 @@ impl Autoscaler {
             reported,
             advised,
             unplaced,
-            room,
+            replica_cap,
         }
     }
 
@@ -105,7 +105,7 @@ impl Autoscaler {
         };
         let (wanted, cause) = self.scaler.decide(&self.auto, &self.lessons, seen);
         let acts = !is_pinned && !self.auto.recommend;
-        let to = if acts { wanted.min(self.room(status, now)) } else { wanted };
+        let to = if acts { wanted.min(self.replica_cap(status, now)) } else { wanted };
         self.proposed = (!acts).then_some(to);
         let blocker = match self.need {
             _ if is_pinned && !self.auto.recommend => Some(ScalingBlocker::Pinned),
@@ -142,15 +142,15 @@ impl Autoscaler {
 
     /// Returns the cap on the replica count. Unplaceable replicas are withdrawn for one scale-down delay, because they would make the
     /// service's next rollout fail.
-    fn room(&mut self, status: &ServiceStatus, now: u32) -> u32 {
+    fn replica_cap(&mut self, status: &ServiceStatus, now: u32) -> u32 {
         let waiting = status.replicas.iter().rev().take_while(|replica| replica.node.is_none()).count();
         let placed = u32::try_from(status.replicas.len() - waiting).unwrap_or(u32::MAX);
         self.unplaced = if placed < status.desired { self.unplaced.saturating_add(1) } else { 0 };
         if self.unplaced >= BLOCKED_STEPS {
-            self.room = Some((self.auto.clamp(placed), now));
+            self.replica_cap = Some((self.auto.clamp(placed), now));
         }
-        self.room.take_if(|(_, since)| since.abs_diff(now) > seconds(self.auto.scale_down_delay).max(30));
-        self.room.map_or(u32::MAX, |(most, _)| most)
+        self.replica_cap.take_if(|(_, since)| since.abs_diff(now) > seconds(self.auto.scale_down_delay).max(30));
+        self.replica_cap.map_or(u32::MAX, |(most, _)| most)
     }
 
     /// Returns the event message for a new blocker or a recommendation, at most once per scale-down delay.
