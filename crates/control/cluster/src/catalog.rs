@@ -122,7 +122,7 @@ impl EndpointCatalog {
             }
         }
         let cluster = self.cluster.clone();
-        EndpointChanges { schema: SCHEMA, cluster, mark: self.mark, full: known.is_none(), services, gone }
+        EndpointChanges { schema: SCHEMA, cluster, cursor: self.mark, full: known.is_none(), services, gone }
     }
 
     /// Returns a service's endpoints; `None` if there is no such service.
