@@ -120,7 +120,7 @@ impl Risks {
     ///
     /// At most a third of the nodes are marked at risk, and at most a tenth at high risk, both rounded up. Otherwise a fleet-wide signal
     /// would leave nowhere to move replicas.
-    pub fn judge(&self, fleet: &[Member<'_>], known: &BTreeMap<Name, Risk>, now: u32) -> BTreeMap<Name, Risk> {
+    pub fn evaluate(&self, fleet: &[Member<'_>], known: &BTreeMap<Name, Risk>, now: u32) -> BTreeMap<Name, Risk> {
         let level_of = |member: &Member<'_>| known.get(member.name).map(|risk| risk.level);
         let mut scored: Vec<(f32, FailureSignal, &Member<'_>)> = Vec::new();
         for member in fleet {
@@ -168,7 +168,7 @@ mod tests {
         let mut levels = Vec::new();
         for minute in 0..hours * 60 {
             risks.note(&fleet, &signals(minute), minute * 60);
-            known = risks.judge(&fleet, &known, minute * 60);
+            known = risks.evaluate(&fleet, &known, minute * 60);
             let high = known.values().filter(|risk| risk.level == RiskLevel::High).count();
             levels.push((known.len() - high, high));
         }

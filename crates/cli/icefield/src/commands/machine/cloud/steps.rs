@@ -149,10 +149,10 @@ impl<'a> Steps<'a> {
         }
         // Do not replace more machines while one is still missing.
         if !self.arguments.no_wait || !self.machines(states, Turn::Waits).is_empty() {
-            let sticky =
+            let staying =
                 self.survey.machines().filter(|(_, change)| matches!(change.action, Action::Keep | Action::Update));
             let late =
-                sticky.map(|(machine, _)| machine).filter(|machine| self.member_state(machine) == MemberState::Absent);
+                staying.map(|(machine, _)| machine).filter(|machine| self.member_state(machine) == MemberState::Absent);
             self.clusters.await_joins(&made.iter().chain(late).collect::<Vec<_>>(), self.arguments.timeout)?;
         }
         states.iter().try_for_each(|one| self.replace_in_batches(one))

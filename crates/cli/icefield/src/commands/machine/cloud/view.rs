@@ -37,8 +37,8 @@ pub(super) fn names<'a>(nodes: impl IntoIterator<Item = &'a Name>) -> String {
 
 /// Returns the machines that are kept but are not members of their cluster.
 fn strays<'a>(survey: &'a Survey, member_states: &MemberStates) -> Vec<&'a Name> {
-    let sticky = survey.machines().filter(|(_, change)| matches!(change.action, Action::Keep | Action::Update));
-    sticky
+    let staying = survey.machines().filter(|(_, change)| matches!(change.action, Action::Keep | Action::Update));
+    staying
         .map(|(machine, _)| &machine.node)
         .filter(|node| member_states.get(*node) == Some(&MemberState::Absent))
         .collect()
