@@ -98,7 +98,7 @@ impl EndpointCatalog {
     }
 
     /// Returns true if there are changes for a client that knows everything up to `known`.
-    pub fn has_news(&self, known: Option<EndpointCursor>) -> bool {
+    pub fn has_changed(&self, known: Option<EndpointCursor>) -> bool {
         known != Some(self.mark)
     }
 
@@ -173,7 +173,7 @@ mod tests {
         let all = catalog.since(None);
         assert!(all.full && all.cursor == EndpointCursor { epoch: 3, index: 100 });
         assert_eq!(endpoint_counts(&all), [("api", 2), ("web", 1)]);
-        assert!(!catalog.has_news(Some(all.cursor)));
+        assert!(!catalog.has_changed(Some(all.cursor)));
         assert!(!catalog.update(Some(&shop), list(&[("api", 2), ("web", 1)]), time(200)), "nothing has changed");
         assert!(catalog.update(Some(&shop), list(&[("api", 2), ("web", 0)]), time(90)), "a clock that goes back");
         let changes = catalog.since(Some(all.cursor));
@@ -191,7 +191,7 @@ mod tests {
         let mut catalog = EndpointCatalog::new(4);
         catalog.update(None, list(&[("web", 1)]), time(100));
         for mark in [EndpointCursor { epoch: 3, index: 100 }, EndpointCursor { epoch: 4, index: 101 }] {
-            assert!(catalog.has_news(Some(mark)) && catalog.since(Some(mark)).full, "{mark:?}");
+            assert!(catalog.has_changed(Some(mark)) && catalog.since(Some(mark)).full, "{mark:?}");
         }
     }
 

@@ -132,7 +132,7 @@ impl EndpointTable {
     }
 
     /// Returns true if the response to `watch` would have anything new.
-    pub fn has_news(&self, watch: &EndpointWatch) -> bool {
+    pub fn has_changed(&self, watch: &EndpointWatch) -> bool {
         watch.directory != Some(self.directory) || self.outdated(watch).next().is_some()
     }
 
@@ -231,7 +231,7 @@ mod tests {
             let sent = (news.services[&web].set.len(), news.services[&web].removed.len());
             copy.apply(news);
             assert_eq!((copy.get(&web), copy.get(&db)), (leader.get(&web), None));
-            assert!(!leader.has_news(&copy.watch([])));
+            assert!(!leader.has_changed(&copy.watch([])));
             sent
         };
         assert_eq!(follow(&leader), (500, 0));

@@ -2,7 +2,7 @@
 
 use std::thread::scope;
 
-use icefield_sim::warnings::{Harm, Reaction, Scenario, run};
+use icefield_sim::warnings::{Impact, Reaction, Scenario, run};
 use serde::Serialize;
 
 use crate::Failure;
@@ -76,7 +76,7 @@ fn count_side_by_side(scenario: &Scenario, reactions: [Reaction; 2]) -> Result<V
         let runs = reactions.map(|reaction| scope.spawn(move || run(scenario, reaction)));
         let mut counts = Vec::new();
         for run in runs {
-            let Harm { interrupted, moves } = run.join().map_err(|_| "the simulator has panicked")??;
+            let Impact { interrupted, moves } = run.join().map_err(|_| "the simulator has panicked")??;
             counts.push(Counts { interrupted, moves });
         }
         Ok(counts)

@@ -42,8 +42,8 @@ impl EndpointFeed {
         self.subscribe(&*app.group.state().await, &mut watch);
         let watch = Arc::new(watch);
         let own = Arc::clone(&watch);
-        let mut waiter = self.waiters.add((), move |table| table.has_news(&own));
-        if !self.table.borrow().as_ref().is_some_and(|table| table.has_news(&watch)) {
+        let mut waiter = self.waiters.add((), move |table| table.has_changed(&own));
+        if !self.table.borrow().as_ref().is_some_and(|table| table.has_changed(&watch)) {
             let mut shutdown_signal = app.shutdown_signal.clone();
             tokio::select! {
                 _ = timeout(watch.wait.duration().min(MAX_AGENT_WAIT), waiter.woken()) => {}

@@ -81,7 +81,7 @@ pub(crate) async fn all(State(app): State<Arc<App>>, uri: Uri) -> Result<Json<En
     let known = after.map(|index| EndpointCursor { epoch, index });
     Read::new(&app, false).await?;
     let longest = Duration::from_millis(wait).min(MAX_WAIT);
-    let catalog = until(&app, longest, |catalog| catalog.has_news(known)).await?;
+    let catalog = until(&app, longest, |catalog| catalog.has_changed(known)).await?;
     Ok(Json(catalog.since(known)))
 }
 
