@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::common::secure::wait_for;
 use crate::common::{DevCluster, TestEnvironment, kill, request};
-use crate::system::gateway::{Entrance, StopOnDrop};
+use crate::system::gateway::{Ingress, StopOnDrop};
 
 /// Writes a file in which `web` and `other` on the node `n1` can call `api` and `db` on `n2`, and which has `more`.
 fn declare(environment: &TestEnvironment, more: &str) {
@@ -70,7 +70,7 @@ fn calls_follow_the_rules_and_the_weights_without_root() {
     let environment = TestEnvironment::new();
     declare(&environment, RULES);
     let cluster = DevCluster::start(&environment, &environment.path("icefield.star"), None);
-    let [web, other] = ["web", "other"].map(|name| Entrance::of(&cluster, name).at("orders"));
+    let [web, other] = ["web", "other"].map(|name| Ingress::of(&cluster, name).at("orders"));
     check_rules(&web, &other);
     wait_for("the events", || {
         let events = environment.ok(["events", "--kind", "mesh"]);
@@ -82,7 +82,7 @@ fn calls_follow_the_rules_and_the_weights_without_root() {
     assert!(seen.contains("192.0.2.1") && seen.contains("x-request-timeout-ms"), "{seen}");
 
     // Not even a request with a body is lost to a replica that was dead before it.
-    let victim = Entrance::of(&cluster, "api").replica["pid"].clone();
+    let victim = Ingress::of(&cluster, "api").replica["pid"].clone();
     kill(&victim);
     wait_for("its end", || !std::path::Path::new(&format!("/proc/{victim}")).exists());
     let orders = calls(&web, &json!({"to": "api", "method": "POST", "path": "/v1/a", "times": 30}));
@@ -117,7 +117,7 @@ fn calls_follow_the_rules_and_the_weights_without_root() {
 
     // Without the mesh, programs get the replicas' own addresses again, and keep running.
     let pids =
-        |name| Entrance::all(&cluster, name).into_iter().map(|one| one.replica["pid"].clone()).collect::<Vec<_>>();
+        |name| Ingress::all(&cluster, name).into_iter().map(|one| one.replica["pid"].clone()).collect::<Vec<_>>();
     let before: BTreeMap<_, _> = ["web", "db"].map(|name| (name, pids(name))).into();
     for more in ["", RULES] {
         // `icefield dev` applies it.
@@ -136,9 +136,9 @@ fn no_new_connection_fails_while_proxies_without_a_firewall_are_replaced() {
     let environment = TestEnvironment::new();
     declare(&environment, RULES);
     let cluster = DevCluster::start(&environment, &environment.path("icefield.star"), None);
-    let [web, other] = ["web", "other"].map(|name| Entrance::of(&cluster, name).at("orders"));
+    let [web, other] = ["web", "other"].map(|name| Ingress::of(&cluster, name).at("orders"));
     check_rules(&web, &other);
-    let proxies = Entrance::all(&cluster, "mesh");
+    let proxies = Ingress::all(&cluster, "mesh");
     let stop = AtomicBool::new(false);
     std::thread::scope(|scope| {
         for _ in 0..4 {
@@ -174,7 +174,7 @@ for name in ["loud", "quiet"]:
     );
     declare(&environment, &more);
     let cluster = DevCluster::start(&environment, &environment.path("icefield.star"), None);
-    let [loud, quiet] = ["loud", "quiet"].map(|name| Entrance::of(&cluster, name).at("orders"));
+    let [loud, quiet] = ["loud", "quiet"].map(|name| Ingress::of(&cluster, name).at("orders"));
     let counts = |service| environment.ok(["explain", service]).contains("traffic with api");
     wait_for("the first call", || status(&quiet, json!({"to": "api"})) == 200);
     assert!(!counts("loud"));
@@ -201,7 +201,7 @@ allow("teller", to = "bank/vault", paths = ["/open"])"#
     );
     declare(&environment, &bank);
     let cluster = DevCluster::start(&environment, &environment.path("icefield.star"), None);
-    let teller = Entrance::of(&cluster, "teller").at("orders");
+    let teller = Ingress::of(&cluster, "teller").at("orders");
     wait_for("a call through the mesh", || status(&teller, json!({"to": "bank.vault", "path": "/open"})) == 200);
     assert_eq!(status(&teller, json!({"to": "bank.vault", "path": "/closed"})), 403);
     // A proxy would strip the hop-by-hop header that `Connection` names.

@@ -72,7 +72,7 @@ mod platforms {
         let after = |words: &str| {
             printed.lines().find_map(|line| line.trim().strip_prefix(words)).unwrap_or_else(|| panic!("{printed}"))
         };
-        let web = format!("http://{}/", crate::system::gateway::Entrance::of(&cluster, "web").at("http"));
+        let web = format!("http://{}/", crate::system::gateway::Ingress::of(&cluster, "web").at("http"));
         run_script("shop.mjs", &environment, &[after("dashboard: "), &web]);
         cluster.stop();
     }

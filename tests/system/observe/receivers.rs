@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use serde_json::Value;
 
 use super::{busy_service, slos};
-use crate::common::log_server::{LogServer, Mood};
+use crate::common::log_server::{LogServer, SinkBehavior};
 use crate::common::secure::{SecureCluster, wait_for};
 use crate::common::{DevCluster, TestEnvironment};
 
@@ -86,14 +86,14 @@ telemetry(interval = "1s", alerts = [
     wait_for("requests", || slos(environment, "web")["requests"].as_f64() > Some(100.0));
     assert!(hook.accepted().is_empty());
 
-    hook.set(Mood::Busy);
+    hook.set(SinkBehavior::Busy);
     environment.write("errors", "0.5");
     wait_for("the failure of the webhook", || {
         environment
             .ok(["events", "--kind", "alert"])
             .contains(&format!("cannot deliver an alert via the webhook at {}", hook.address))
     });
-    hook.set(Mood::Kind);
+    hook.set(SinkBehavior::Healthy);
     let find = |list: &str| {
         let is_page =
             |one: &Value| one["kind"] == "error-budget-burn" && (list == "resolved" || one["severity"] == "page");
@@ -207,7 +207,7 @@ fn a_collector_gets_metrics_and_the_trace_of_an_apply_down_to_the_process() {
     environment.ok(["service", "restart", "web/1"]);
     wait_for("a process outside of the trace", || printed() == "trace None\n");
 
-    collector.set(Mood::Busy);
+    collector.set(SinkBehavior::Busy);
     wait_for("the event", || environment.ok(["events"]).contains("cannot export metrics to the collector"));
     cluster.stop();
 }
